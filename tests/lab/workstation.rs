@@ -90,7 +90,7 @@ impl Workstation {
         let index = self.boot_from(Some(root.into()), "env").await?;
         let host = &self.hosts[index];
         let ipv6 = net::add_ipv6_address(host.number)?;
-        self.shell(index, "grep -q 'VERSION_ID=.13' /etc/os-release; ufw allow 22/tcp; ufw --force enable")?;
+        self.shell(index, "grep -q 'VERSION_ID=.13' /etc/os-release; ufw limit 22/tcp; ufw --force enable")?;
         self.trust(index)?;
         let config = fs::read_to_string(self.home.join("ssh_config"))?;
         let ipv4 = host.address;

@@ -5,7 +5,12 @@
 mod firewalld;
 mod ufw;
 
-use std::{collections::BTreeSet, fmt, net::IpAddr, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::IpAddr,
+    ops::RangeInclusive,
+};
 
 use ipnet::IpNet;
 
@@ -26,6 +31,8 @@ pub(crate) struct Firewall {
     pub(crate) kind: Kind,
     /// The first match decides. Without one, the connection is denied.
     rules: Vec<Rule>,
+    /// The zones of the interfaces that are not in the default zone of firewalld.
+    zones: BTreeMap<String, String>,
 }
 
 /// A field that is `None` matches everything.
@@ -36,6 +43,8 @@ struct Rule {
     from: Option<IpNet>,
     to: Option<IpNet>,
     interface: Option<String>,
+    /// It applies only to the interfaces of the default zone.
+    is_of_default_zone: bool,
 }
 
 /// The way of a connection into a host.
@@ -53,6 +62,8 @@ pub(crate) struct Opening {
     pub(crate) ports: BTreeSet<u16>,
     /// `None` is everyone.
     pub(crate) from: Option<IpAddr>,
+    /// `None` is the default zone.
+    pub(crate) zone: Option<String>,
 }
 
 impl Firewall {
@@ -63,21 +74,39 @@ impl Firewall {
 
     /// From the output of `ufw status verbose`.
     pub(crate) fn ufw(status: &str) -> Self {
-        Self { kind: Kind::Ufw, rules: ufw::parse(status) }
+        Self { kind: Kind::Ufw, rules: ufw::parse(status), zones: BTreeMap::new() }
     }
 
     /// From the output of `firewall-cmd --list-all-zones`.
     pub(crate) fn firewalld(zones: &str) -> Self {
-        Self { kind: Kind::Firewalld, rules: firewalld::parse(zones) }
+        Self { kind: Kind::Firewalld, rules: firewalld::parse(zones), zones: firewalld::other_zones(zones) }
     }
 
     pub(crate) fn admits(&self, port: u16, path: Path<'_>) -> bool {
-        self.rules.iter().find(|rule| rule.matches(port, path)).is_some_and(|rule| !rule.denies)
+        self.first_match(port, path).is_some_and(|rule| !rule.denies)
+    }
+
+    /// Whether a rule denies the connection. A new rule would come after it, or replace it.
+    pub(crate) fn forbids(&self, port: u16, path: Path<'_>) -> bool {
+        self.first_match(port, path).is_some_and(|rule| rule.denies)
+    }
+
+    fn first_match(&self, port: u16, path: Path<'_>) -> Option<&Rule> {
+        let mut rules =
+            self.rules.iter().filter(|rule| !rule.is_of_default_zone || self.zone(path).is_none());
+        rules.find(|rule| rule.matches(port, path))
+    }
+
+    pub(crate) fn zone(&self, path: Path<'_>) -> Option<&String> {
+        self.zones.get(path.interface?)
     }
 
     /// Whether the user has decided who may reach this port.
     pub(crate) fn has_rule_for(&self, port: u16) -> bool {
-        self.rules.iter().any(|rule| !rule.denies && rule.ports.is_some() && rule.has_port(port))
+        let is_general = |rule: &Rule| rule.from.is_none_or(|from| from.prefix_len() == 0);
+        self.rules
+            .iter()
+            .any(|rule| rule.ports.is_some() && rule.has_port(port) && (!rule.denies || is_general(rule)))
     }
 }
 
@@ -124,8 +153,10 @@ impl Opening {
             None => format!("--add-port={port}/tcp"),
         };
         // `firewall-cmd --reload` would drop the user's temporary rules.
-        let both =
-            |option: String| [format!("firewall-cmd {option}"), format!("firewall-cmd --permanent {option}")];
+        let zone = self.zone.as_ref().map(|zone| format!(" --zone={zone}")).unwrap_or_default();
+        let both = |option: String| {
+            [format!("firewall-cmd{zone} {option}"), format!("firewall-cmd --permanent{zone} {option}")]
+        };
         self.ports.iter().map(option).flat_map(both).collect()
     }
 }
@@ -223,6 +254,7 @@ public (default, active)
   ports: 9000-9010/tcp 53/udp
   rich rules:
 	rule family="ipv4" source address="10.0.0.2" port port="8080" protocol="tcp" accept
+	rule protocol value="vrrp" accept
 
 trusted (active)
   target: ACCEPT
@@ -245,8 +277,18 @@ trusted (active)
     }
 
     #[test]
+    fn an_interface_in_another_zone_gets_only_its_rules() {
+        let firewall = Firewall::firewalld(
+            "public (default)\n  ports: 22/tcp\n\ninternal (active)\n  interfaces: eth0\n  ports: 80/tcp",
+        );
+        check(&firewall, &[(22, "anyone", "10.0.0.1", false), (80, "anyone", "10.0.0.1", true)]);
+        let opening = Opening { ports: [7100].into(), from: None, zone: firewall.zones.get("eth0").cloned() };
+        assert_eq!(opening.commands(Kind::Firewalld)[0], "firewall-cmd --zone=internal --add-port=7100/tcp");
+    }
+
+    #[test]
     fn a_long_list_of_ports_is_split_for_ufw() {
-        let opening = Opening { ports: (8000..8016).collect(), from: "10.0.0.1".parse().ok() };
+        let opening = Opening { ports: (8000..8016).collect(), from: "10.0.0.1".parse().ok(), zone: None };
         assert_eq!(opening.commands(Kind::Ufw)[1], "ufw allow proto tcp from 10.0.0.1 to any port 8015");
     }
 }

@@ -22,6 +22,11 @@ pub(crate) async fn is_reachable(address: SocketAddr) -> bool {
     connected.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
 }
 
+/// Whether a server accepts connections at this address.
+pub(crate) async fn accepts(address: SocketAddr) -> bool {
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.is_ok_and(|connected| connected.is_ok())
+}
+
 /// Like [`is_reachable`], for any address of a name.
 pub(crate) async fn is_name_reachable(name: &str, port: u16) -> bool {
     for ip in resolve(name).await {

@@ -74,7 +74,7 @@ impl Session {
             local,
             members: Err("it has no hosts".to_owned()),
             frontend,
-            ssh: Ssh { config },
+            ssh: Ssh::new(config),
             extra_agents,
         };
         if !session.local.record.hosts.is_empty() {

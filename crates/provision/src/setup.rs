@@ -157,16 +157,17 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
     inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
     firewalls::check(session, args, &draft, &inputs.findings).await?;
-    if let Some(choice) = &draft.choice_of_services {
-        session.warn(choice);
-        if !args.ssh.dry_run {
-            session.frontend.confirm("add the hosts with these services")?;
-        }
+    draft.choice_of_services.iter().for_each(|choice| session.warn(choice));
+    let borrows_account =
+        args.user.is_none() && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
+    if !args.ssh.dry_run && (borrows_account || draft.choice_of_services.is_some()) {
+        session.frontend.confirm("set up the hosts")?;
     }
     survey::check_packages(session, args, &draft, &mut inputs.findings)?;
     if !args.ssh.dry_run {
         firewalls::open(session, args, &draft, &mut inputs.findings)?;
     }
+    firewalls::check_visitors(session, args, &draft).await;
     // A dry run would find the ports closed that the real one opens.
     if !(args.ssh.dry_run && draft.hosts.iter().any(|host| firewalls::is_opened(args, host))) {
         for front in &draft.fronts {

@@ -1,14 +1,19 @@
 //! Sends requests to `host.sh` on a host, through the system's `ssh`. Host key checking is left as the user configured it.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    fs::Permissions,
     io::{self, IsTerminal as _, Write as _},
     net::SocketAddr,
+    os::unix::fs::PermissionsExt as _,
     path::PathBuf,
     process::{ChildStdin, Command, Output, Stdio},
     thread,
 };
 
 use api::{Exit, Failure};
+use tempfile::TempDir;
 
 use crate::{Meter, Request, options::Destination, request};
 
@@ -121,10 +126,41 @@ impl Report {
 }
 
 pub(crate) struct Ssh {
-    pub(crate) config: Option<PathBuf>,
+    config: Option<PathBuf>,
+    /// The folder of the sockets of shared connections.
+    sockets: Option<TempDir>,
+    /// The options with which each host's connection is shared.
+    sharing: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
 impl Ssh {
+    pub(crate) fn new(config: Option<PathBuf>) -> Self {
+        // A socket's path ends at 103 bytes on macOS, where `TMPDIR` is long.
+        let mut builder = tempfile::Builder::new();
+        let sockets = builder
+            .prefix("deployinator-ssh-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in("/tmp")
+            .ok();
+        Self { config, sockets, sharing: RefCell::default() }
+    }
+
+    /// Shares one connection for each host, unless the user does so already. `ufw limit` would refuse the sixth in 30 s.
+    fn sharing(&self, host: &Destination) -> Vec<String> {
+        let mut known = self.sharing.borrow_mut();
+        let number = known.len();
+        let options = known.entry(host.to_string()).or_insert_with(|| {
+            // With `ControlPersist`, `ssh` hides the messages of a proxy, which may be a request to sign in.
+            let may_share = self.setting(host, &["controlpath"]).is_none() && !self.uses_proxy(host);
+            let Some(folder) = self.sockets.as_ref().filter(|_| may_share) else {
+                return Vec::new();
+            };
+            let path = format!("-oControlPath={}/{number}", folder.path().display());
+            vec!["-oControlMaster=auto".to_owned(), "-oControlPersist=30".to_owned(), path]
+        });
+        options.clone()
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new("ssh");
         if let Some(config) = &self.config {
@@ -165,6 +201,7 @@ impl Ssh {
         // With the braces, a script that is cut off is a syntax error, and no part of it runs.
         let script = format!("{{\n{SCRIPT}}}\n");
         let mut command = self.command();
+        command.args(self.sharing(host));
         command.args(["--", &host.to_string(), &login_command(script.len())]);
         // `ssh` prints sign-in links there, and asks for the touch of a hardware key only if it is a terminal.
         command.stderr(if io::stderr().is_terminal() { Stdio::inherit() } else { Stdio::piped() });
@@ -278,7 +315,7 @@ fn login_fault(last_line: &str) -> Fault {
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt as _};
+    use std::fs;
 
     use super::*;
 

@@ -212,7 +212,7 @@ async fn s46_closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Resul
         };
         let command = format!("h1 h2 --service web --port 8080 --probe / --domain {DOMAIN} {ACME} --install");
         firewall("tcp dport 8080 drop")?;
-        contains(&user.setup(&command, 1).await?, &["cannot reach port 8080 of h2", "no host was changed"])?;
+        contains(&user.setup(&command, 5).await?, &["cannot reach port 8080 of h2", "no host was changed"])?;
         firewall("tcp dport 8180 reject")?;
         contains(&user.setup(&command, 0).await?, &["cannot reach port 8180 of h2", "no blue-green", "--fast"])?;
         ensure!(!user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?.contains("8180"));

@@ -46,7 +46,7 @@ async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
         ensure!(left.is_empty(), "{left}");
         contains(
             &user.shell(1, "ufw show added")?,
-            &["allow 22/tcp", "from 10.77.1.1 to any port 8079,8080,8180"],
+            &["limit 22/tcp", "from 10.77.1.1 to any port 8079,8080,8180"],
         )
     })
     .await

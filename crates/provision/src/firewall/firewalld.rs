@@ -1,26 +1,47 @@
 //! Reads the output of `firewall-cmd --list-all-zones`. Only what a zone accepts is read.
 
+use std::{collections::BTreeMap, ops::RangeInclusive, str::SplitWhitespace};
+
 use super::{Rule, network, tcp_ports};
 
 pub(super) fn parse(zones: &str) -> Vec<Rule> {
-    let is_in_use = |zone: &&str| zone.trim_start().lines().next().is_some_and(|name| name.contains('('));
-    zones.split("\n\n").filter(is_in_use).flat_map(zone).collect()
+    in_use(zones).flat_map(zone).collect()
+}
+
+/// The zones of the interfaces that are not in the default one.
+pub(super) fn other_zones(zones: &str) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for zone in in_use(zones).filter(|zone| !heading(zone).contains("(default")) {
+        let name = heading(zone).split(' ').next().unwrap_or_default();
+        found.extend(field(zone, "interfaces").map(|interface| (interface.to_owned(), name.to_owned())));
+    }
+    found
+}
+
+fn in_use(zones: &str) -> impl Iterator<Item = &str> {
+    zones.split("\n\n").filter(|zone| heading(zone).contains('('))
+}
+
+/// A line such as `public (default, active)`.
+fn heading(zone: &str) -> &str {
+    zone.trim_start().lines().next().unwrap_or_default()
+}
+
+fn field<'a>(zone: &'a str, name: &str) -> SplitWhitespace<'a> {
+    let line = zone.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(':'));
+    line.unwrap_or_default().split_whitespace()
 }
 
 fn zone(text: &str) -> Vec<Rule> {
-    let field = |name: &str| {
-        let line = text.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(':'));
-        line.unwrap_or_default().split_whitespace()
-    };
+    let field = |name| field(text, name);
     let ports = field("ports").filter_map(tcp_ports).chain(field("services").filter_map(service));
     let mut accepted: Vec<Rule> = ports.map(|ports| Rule { ports: Some(ports), ..Rule::default() }).collect();
     accepted.extend(text.lines().filter_map(rich_rule));
     if field("target").any(|target| target == "ACCEPT") {
         accepted.push(Rule::default());
     }
-    // The default zone also gets every interface that is in no other.
-    if text.trim_start().lines().next().is_some_and(|name| name.contains("(default")) {
-        return accepted;
+    if heading(text).contains("(default") {
+        return accepted.into_iter().map(|rule| Rule { is_of_default_zone: true, ..rule }).collect();
     }
     let mut rules = Vec::new();
     for rule in accepted {
@@ -33,7 +54,7 @@ fn zone(text: &str) -> Vec<Rule> {
     rules
 }
 
-fn service(name: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
+fn service(name: &str) -> Option<Vec<RangeInclusive<u16>>> {
     match name {
         "http" => Some(vec![80..=80]),
         "https" => Some(vec![443..=443]),
@@ -45,7 +66,8 @@ fn service(name: &str) -> Option<Vec<std::ops::RangeInclusive<u16>>> {
 fn rich_rule(line: &str) -> Option<Rule> {
     let line = line.trim().strip_prefix("rule ")?.strip_suffix(" accept")?;
     let value = |key: &str| line.split_once(&format!("{key}=\""))?.1.split('"').next();
-    if value("protocol").is_some_and(|it| it != "tcp") || line.contains("NOT") || line.contains("ipset=") {
+    let is_tcp = value("protocol").or_else(|| value("protocol value")).is_none_or(|it| it == "tcp");
+    if !is_tcp || ["NOT", "ipset=", "mac=", "icmp-", "source-port"].iter().any(|word| line.contains(word)) {
         return None;
     }
     let ports = match (value("port port"), value("service name")) {

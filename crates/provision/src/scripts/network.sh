@@ -5,7 +5,9 @@ inspect_firewall() {
     if rules=$(ufw status verbose) && printf '%s\n' "$rules" | grep -qx 'Status: active'; then
         report ufw "$(printf %s "$rules" | hex)"
     elif systemctl is-active --quiet firewalld && rules=$(firewall-cmd --list-all-zones); then
-        report firewalld "$(printf %s "$rules" | hex)"
+        # Before version 2, it does not mark the default zone.
+        zone=$(firewall-cmd --get-default-zone)
+        report firewalld "$(printf %s "$rules" | sed "s|^$zone\( (.*)\)*\$|$zone (default)|" | hex)"
     fi
 }
 

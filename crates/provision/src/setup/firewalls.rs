@@ -1,28 +1,30 @@
 //! Adds or prints the rules that the hosts' firewalls lack.
 
-use std::net::SocketAddr;
+use std::{collections::BTreeSet, net::SocketAddr};
 
 use api::{Exit, Failure};
 
 use super::{
     https::CADDY_PORTS,
     plan::{Findings, HostPlan, Plan, Route},
-    survey::agent_hostname,
+    survey::reaches_an_agent,
 };
 use crate::{
     Request, Session,
     firewall::{Kind, Opening},
-    network::is_name_reachable,
+    join,
+    network::{is_name_reachable, is_reachable},
     options::Setup,
+    resolve,
 };
 
 fn kind(plan: &HostPlan) -> Option<Kind> {
-    plan.host.facts.firewall.as_ref().map(|firewall| firewall.kind).filter(|_| !plan.openings.is_empty())
+    plan.host.facts.firewall.as_ref().map(|firewall| firewall.kind)
 }
 
 /// Whether this run adds the rules that the host lacks.
 pub(super) fn is_opened(args: &Setup, plan: &HostPlan) -> bool {
-    args.open_ports && kind(plan) == Some(Kind::Ufw)
+    args.open_ports && kind(plan) == Some(Kind::Ufw) && !plan.openings.is_empty()
 }
 
 pub(super) fn commands(plan: &HostPlan) -> Vec<String> {
@@ -32,69 +34,118 @@ pub(super) fn commands(plan: &HostPlan) -> Vec<String> {
         .collect()
 }
 
-/// Prints the rules that the user must add. Fails if a test shows that the run cannot succeed without them.
+/// The needed ports that the host's firewall will not admit.
+fn closed_ports(args: &Setup, plan: &HostPlan) -> BTreeSet<u16> {
+    let missing = plan.openings.iter().filter(|_| !is_opened(args, plan)).flat_map(|opening| &opening.ports);
+    missing.chain(&plan.forbidden_ports).copied().collect()
+}
+
+/// Prints the rules that the user must change. Fails if a test shows that the run cannot succeed otherwise.
 pub(super) async fn check(
     session: &Session,
     args: &Setup,
     plan: &Plan,
     findings: &Findings,
 ) -> Result<(), Failure> {
-    let closed: Vec<_> =
-        plan.hosts.iter().filter(|it| !is_opened(args, it)).filter_map(|it| Some((it, kind(it)?))).collect();
-    if closed.is_empty() {
-        return Ok(());
-    }
-    let describe = |(host, kind): &(&HostPlan, Kind)| {
-        format!("{}: {kind} lacks these rules:\n    {}", host.host.name(), commands(host).join("\n    "))
-    };
-    let text = closed.iter().map(describe).collect::<Vec<_>>().join("\n  ");
-    let next = match closed.iter().all(|(_, kind)| *kind == Kind::Ufw) {
-        true => "run them there as root, or give `deployinator setup` the option `--open-ports`",
-        false => "run them there as root",
-    };
-    for (host, _) in closed {
-        if is_blocked(session, plan, host, findings).await? {
-            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+    let mut lines = Vec::new();
+    let mut remedies = BTreeSet::new();
+    let mut is_hopeless = false;
+    for host in &plan.hosts {
+        let Some(kind) = kind(host) else { continue };
+        let name = host.host.name();
+        if !host.openings.is_empty() && !is_opened(args, host) {
+            lines.push(format!("{name}: {kind} lacks these rules:\n    {}", commands(host).join("\n    ")));
+            remedies.insert(match kind {
+                Kind::Ufw => {
+                    "add the rules for ufw as root, or give `deployinator setup` the option `--open-ports`"
+                }
+                Kind::Firewalld => "add the rules for firewalld as root",
+            });
         }
+        if !host.forbidden_ports.is_empty() {
+            lines.push(format!(
+                "{name}: a rule of {kind} denies port {}, which the fleet needs",
+                join(&host.forbidden_ports)
+            ));
+            remedies.insert("change the rule that denies it: `ufw status numbered` lists them");
+        }
+        is_hopeless =
+            is_hopeless || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;
     }
-    session.warn(&format!("{text}\n  {next}"));
+    let text = lines.join("\n  ");
+    let next = Vec::from_iter(remedies).join("; ");
+    if is_hopeless {
+        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+    }
+    if !lines.is_empty() {
+        session.warn(&format!("{text}\n  {next}"));
+    }
     Ok(())
 }
 
-/// Tests the ports that only a new host or a new domain makes necessary. `https::ports` tests those of the services.
+/// Tests the `closed` ports that a new host or a new domain needs. `https::ports` tests those of the services.
 async fn is_blocked(
     session: &Session,
     plan: &Plan,
     host: &HostPlan,
+    closed: &BTreeSet<u16>,
     findings: &Findings,
 ) -> Result<bool, Failure> {
     let name = host.host.name();
     let agent = host.settings.agent.advertise;
-    let lacks = |port: &u16| host.openings.iter().any(|opening| opening.ports.contains(port));
     let is_direct = findings.routes.get(&name) != Some(&Route::Tunnel);
-    if is_direct && plan.fronts.iter().any(|front| front.host.name() == name && front.is_requested()) {
+    // The CA can validate a domain without port 80, but visitors need 443.
+    let [_, https] = CADDY_PORTS;
+    if is_direct
+        && closed.contains(&https)
+        && plan.fronts.iter().any(|it| it.host.name() == name && it.is_requested())
+    {
         let hostname = session.ssh.hostname(&host.host.ssh).unwrap_or_default();
-        // The CA can validate a domain without port 80, but visitors need 443.
-        let port = CADDY_PORTS[1];
-        if lacks(&port) && !is_name_reachable(&hostname, port).await {
+        if !is_name_reachable(&hostname, https).await {
             return Ok(true);
         }
     }
-    if !lacks(&agent.port()) {
+    if !closed.contains(&agent.port()) {
         return Ok(false);
     }
-    if plan.hosts.len() == 1 {
-        return Ok(host.host.is_new()
-            && is_direct
-            && !is_name_reachable(&agent_hostname(session, host), agent.port()).await);
+    // One agent that this machine reaches is enough.
+    if is_direct
+        && plan.hosts.iter().all(|it| it.host.is_new())
+        && !reaches_an_agent(session, &plan.hosts).await
+    {
+        return Ok(true);
     }
     let peer =
         plan.hosts.iter().find(|it| it.host.name() != name && (it.host.is_new() || host.host.is_new()));
     let Some(peer) = peer else { return Ok(false) };
-    let targets: [SocketAddr; 1] = [agent];
     Ok(session
-        .run(&peer.host.ssh, "reach the other hosts", &[Request::Connect(&targets)])?
+        .run(&peer.host.ssh, "reach the other hosts", &[Request::Connect(&[agent])])?
         .lists("blocked", &agent))
+}
+
+/// Warns of a port of a new domain that something else closes, such as the provider's firewall.
+pub(super) async fn check_visitors(session: &Session, args: &Setup, plan: &Plan) {
+    for host in &plan.hosts {
+        let name = host.host.name();
+        let fronts = plan.fronts.iter().filter(|front| front.host.name() == name);
+        let sites = fronts.flat_map(|front| &front.sites).filter(|site| site.is_requested);
+        let is_reported = |port: &u16| {
+            let is_pending = args.ssh.dry_run && host.openings.iter().any(|it| it.ports.contains(port));
+            is_pending || closed_ports(args, host).contains(port)
+        };
+        for domain in sites.flat_map(|site| &site.site.domains) {
+            // This machine may have only one of IPv4 and IPv6.
+            let own = &resolve(&domain.to_string()).await & &session.addresses(&host.host).await;
+            let Some(ip) = own.first() else { continue };
+            for port in CADDY_PORTS.into_iter().filter(|port| !is_reported(port)) {
+                if !is_reachable(SocketAddr::new(*ip, port)).await {
+                    session.warn(&format!(
+                        "this machine cannot reach port {port} of {domain}: open it in the firewall of {name}, or of its provider"
+                    ));
+                }
+            }
+        }
+    }
 }
 
 /// Carries out `--open-ports`.

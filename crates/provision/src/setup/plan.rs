@@ -90,7 +90,11 @@ pub(super) struct HostPlan {
     pub(super) installs_runc: bool,
     /// The rules that its firewall lacks.
     pub(super) openings: Vec<Opening>,
-    /// Configuration files to write, in order.
+    /// The needed ports that a rule of its firewall denies.
+    pub(super) forbidden_ports: BTreeSet<u16>,
+    /// A service that this run adds gets an account that `setup` has not created.
+    pub(super) borrows_account: bool,
+    /// The files of `after` that differ, in the order in which they are written.
     pub(super) files: Vec<(String, String)>,
     pub(super) removed: Vec<String>,
     /// The host from which the shared files are copied.
@@ -164,7 +168,7 @@ impl Planner<'_> {
         let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
         let fronts = self.plan_fronts(&sites, &hosts)?;
         for host in &mut hosts {
-            host.openings = self.openings(host, &inventory, &fronts);
+            (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
             host.warnings.extend(self.port_warnings(host, &fronts));
         }
         Ok(Plan {
@@ -192,7 +196,7 @@ impl Planner<'_> {
             if wildcard.is_some() && host.requested_address.is_some() {
                 warnings.push(format!(
                     "this machine cannot reach {}, so the agent also listens on the host's other addresses. It accepts \
-                     only the fleet's certificates. To avoid that, pass a tunnel as `--agent`",
+                     only the fleet's certificates. To undo that, change agent.listen in {CONFIG_DIR}/{HOST_FILE} and use a tunnel",
                     address.ip()
                 ));
             }
@@ -230,12 +234,16 @@ impl Planner<'_> {
             matches!(settings.store, config::Store::Directory { .. }) && !settings.services.is_empty();
         let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
         let installs_runc = self.args.https.install && takes_images && lacks_runc;
+        let borrows_account = checks::added_services(host, &settings)
+            .any(|(_, it)| checks::borrowed_account(host, it).is_some());
         let host = host.clone();
         Ok(HostPlan {
             host,
             after,
             settings,
             openings: Vec::new(),
+            forbidden_ports: BTreeSet::new(),
+            borrows_account,
             units,
             accounts,
             installs_runc,

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Request, Session, collect_all,
-    network::{is_name_reachable, is_reachable},
+    network::{accepts, is_name_reachable},
     options::Setup,
     packages,
 };
@@ -55,18 +55,31 @@ pub(super) async fn route(session: &Session, plan: &HostPlan) -> Route {
     if differs && host.requested_address.is_none() {
         return Route::SshAddress;
     }
-    if !session.extra_agents.is_empty() {
+    if has_tunnel(session) {
         return Route::Tunnel;
     }
-    if !differs {
-        return Route::Direct;
+    // A refusal would prove nothing: it may come from a router, or from another machine with that private address.
+    let sshd = host.facts.ssh_port.filter(|_| differs).map(|port| SocketAddr::new(agent.ip(), port));
+    match sshd {
+        Some(sshd) if !accepts(sshd).await => Route::SshAddress,
+        _ => Route::Direct,
     }
-    for address in test_addresses(plan) {
-        if is_reachable(address).await {
-            return Route::Direct;
+}
+
+/// Whether this run or an earlier one has named an agent's address with `--agent`.
+fn has_tunnel(session: &Session) -> bool {
+    let is_recorded = |agent: &String| session.local.record.hosts.iter().any(|host| host.agent == *agent);
+    !session.extra_agents.is_empty()
+        || session.local.saved_fleet().is_ok_and(|saved| !saved.agents.iter().all(is_recorded))
+}
+
+pub(super) async fn reaches_an_agent(session: &Session, plans: &[HostPlan]) -> bool {
+    for plan in plans {
+        if is_name_reachable(&agent_hostname(session, plan), plan.settings.agent.advertise.port()).await {
+            return true;
         }
     }
-    Route::SshAddress
+    false
 }
 
 /// The name or address at which this machine reaches the agent's port.
@@ -83,13 +96,10 @@ pub(super) fn agent_hostname(session: &Session, HostPlan { host, settings, .. }:
 pub(super) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Result<(), Failure> {
     let is_new = session.local.record.hosts.is_empty() && session.extra_agents.is_empty();
     let Some(first) = plans.first().filter(|_| is_new) else { return Ok(()) };
-    for plan in plans {
-        let port = plan.settings.agent.advertise.port();
-        if !session.ssh.uses_proxy(&plan.host.ssh)
-            || is_name_reachable(&agent_hostname(session, plan), port).await
-        {
-            return Ok(());
-        }
+    if !plans.iter().all(|plan| session.ssh.uses_proxy(&plan.host.ssh))
+        || reaches_an_agent(session, plans).await
+    {
+        return Ok(());
     }
     let address = first.settings.agent.advertise;
     let port = address.port();
@@ -134,7 +144,7 @@ pub(super) fn check_packages(
     collect_all(checked).map(drop)
 }
 
-/// Describes the files that a named host's configuration refers to, and that only other hosts have.
+/// Describes the files that a named host's configuration refers to, and that the host lacks.
 pub(super) fn missing_files(
     session: &Session,
     args: &Setup,
@@ -160,6 +170,17 @@ pub(super) fn missing_files(
                 ));
                 absent.remove(&path);
             }
+        }
+        // Other paths may be folders, or files that the application creates.
+        let required =
+            plan.settings.services.values().flat_map(|service| &service.programs.environment_files);
+        let required: BTreeSet<String> =
+            required.filter(|file| !file.optional).map(|file| file.path.display().to_string()).collect();
+        for path in &absent & &required {
+            lines.push(format!(
+                "{} lacks {path}, which its configuration names. Create it there",
+                plan.host.name()
+            ));
         }
     }
     Ok(lines)

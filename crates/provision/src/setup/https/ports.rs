@@ -32,7 +32,7 @@ pub(in crate::setup) fn check(
         if !closed.iter().all(is_optional) {
             if site.is_new {
                 return Err(Failure::new(
-                    Exit::Failed,
+                    Exit::Rejected,
                     text,
                     Some(&format!("{allow}; then run the same command again")),
                 ));

@@ -1,22 +1,14 @@
 //! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the front host.
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::Read as _,
-    net::{IpAddr, SocketAddr},
-    path::Path,
-};
+use std::{collections::BTreeSet, fs::File, io::Read as _, net::IpAddr, path::Path};
 
 use api::{Exit, Failure};
 use model::{HostId, ServiceName};
 
-use super::CADDY_PORTS;
 use crate::{
     Session,
     facts::Host,
     join,
-    network::is_reachable,
     options::{DEFAULT_ACME, Domain, Setup},
     resolve,
 };
@@ -142,13 +134,13 @@ async fn choose_front(
     let earlier = || earlier?.acme_directory;
     let has_own_ca = args.https.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {
-        check_domain(session, domain, found, (front, addresses), has_own_ca).await?;
+        check_domain(session, domain, found, (front, addresses), has_own_ca)?;
     }
     Ok(front.name())
 }
 
 /// `has_own_ca`: a private CA may see DNS records that this machine does not.
-async fn check_domain(
+fn check_domain(
     session: &Session,
     domain: &Domain,
     found: &BTreeSet<IpAddr>,
@@ -175,16 +167,6 @@ async fn check_domain(
              will not reach Caddy",
             join(foreign)
         ));
-    }
-    // This machine may have only one of IPv4 and IPv6. The rules of a known firewall are checked later.
-    let ip = found.intersection(own).next().filter(|_| front.facts.firewall.is_none());
-    let Some(ip) = ip else { return Ok(()) };
-    for port in CADDY_PORTS {
-        if !is_reachable(SocketAddr::new(*ip, port)).await {
-            session.warn(&format!(
-                "this machine cannot reach port {port} of {domain}: open it in the firewall of {name}"
-            ));
-        }
     }
     Ok(())
 }

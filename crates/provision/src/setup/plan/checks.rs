@@ -123,6 +123,13 @@ pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTree
     Ok(missing)
 }
 
+/// The service's account, if it exists and `setup` has not created it.
+pub(super) fn borrowed_account<'a>(host: &Host, service: &'a Service) -> Option<&'a str> {
+    let user = service.programs.user.as_deref().unwrap_or("root");
+    let exists = host.facts.accounts.contains_key(user) || user.parse::<u32>().is_ok();
+    (exists && !host.facts.own_accounts.iter().any(|own| own == user)).then_some(user)
+}
+
 pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) -> Vec<String> {
     let (facts, mut warnings) = (&host.facts, Vec::new());
     let own_version = env!("CARGO_PKG_VERSION");
@@ -140,10 +147,10 @@ pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) 
         let programs = &service.programs;
         let user = programs.user.as_deref().unwrap_or("root");
         let uid = facts.accounts.get(user).copied().or(user.parse().ok());
-        if uid.is_some() && !facts.own_accounts.iter().any(|own| own == user) {
+        if let Some(user) = borrowed_account(host, service) {
             warnings.push(format!(
-                "{name} runs as the existing account {user}, so its deployers get that account's rights. For an account \
-                 of its own, add `--user NAME`"
+                "{name} runs as the existing account {user}, so its deployers get that account's rights. Name another with \
+                 `--user NAME`; once {name} is set up, set its `user` with `deployinator hosts configure FILE`"
             ));
         }
         let Some(port) = service.port() else { continue };

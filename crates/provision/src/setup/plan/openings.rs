@@ -1,6 +1,9 @@
 //! Finds the rules that the hosts' firewalls lack, and the ports that are open too far.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use super::{HostPlan, Inventory, Planner, Route};
 use crate::{
@@ -10,49 +13,66 @@ use crate::{
     setup::https::{Backend, CADDY_PORTS, Front, FrontSite},
 };
 
+/// A connection that the fleet needs.
+struct Need<'a> {
+    port: u16,
+    path: Path<'a>,
+    /// The source that its rule would name. `None` is everyone.
+    rule_source: Option<IpAddr>,
+}
+
 impl Planner<'_> {
-    /// The rules to add on one host. Empty if it has no firewall that we know.
-    pub(super) fn openings(&self, plan: &HostPlan, inventory: &Inventory, fronts: &[Front]) -> Vec<Opening> {
-        let facts = &plan.host.facts;
-        let Some(firewall) = &facts.firewall else { return Vec::new() };
-        let mut closed = self.closed_agent_port(plan, firewall, inventory);
-        if fronts.iter().any(|front| front.host.name() == plan.host.name() && !front.sites.is_empty()) {
-            let visitors = path(facts, None, public_address(plan));
-            // A narrower rule may be meant, as for a CDN.
-            let is_closed = |port: &u16| !firewall.admits(*port, visitors) && !firewall.has_rule_for(*port);
-            closed.extend(CADDY_PORTS.into_iter().filter(is_closed).map(|port| (None, port)));
+    /// The rules to add on one host, and the needed ports that a rule of the user denies.
+    pub(super) fn openings(
+        &self,
+        plan: &HostPlan,
+        inventory: &Inventory,
+        fronts: &[Front],
+    ) -> (Vec<Opening>, BTreeSet<u16>) {
+        let Some(firewall) = &plan.host.facts.firewall else { return Default::default() };
+        let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
+        let mut forbidden = BTreeSet::new();
+        let needs = self
+            .agent_needs(plan, firewall, inventory)
+            .into_iter()
+            .chain(site_needs(plan, inventory, fronts));
+        for Need { port, path, rule_source } in needs.filter(|need| !firewall.admits(need.port, need.path)) {
+            // A narrower rule for visitors may be meant, as for a CDN.
+            let is_limited = path.from.is_none() && firewall.has_rule_for(port);
+            if firewall.forbids(port, path) {
+                forbidden.insert(port);
+            } else if !is_limited {
+                ports.entry((rule_source, firewall.zone(path).cloned())).or_default().insert(port);
+            }
         }
-        for (front, _, backend) in sites_of(plan, fronts) {
-            let from = inventory.iter().find(|(name, _)| *name == front.host.name() && *name != backend.host);
-            let Some(from) = from.map(|(_, address)| address.ip()) else { continue };
-            let ports = backend.ports.iter().copied().chain([backend.check.listen.port()]);
-            let ports = ports.filter(|port| !firewall.admits(*port, path(facts, Some(from), backend.ip)));
-            closed.extend(ports.map(|port| (Some(from), port)));
-        }
-        let sources: BTreeSet<Option<IpAddr>> = closed.iter().map(|(from, _)| *from).collect();
-        let ports_of = |from| closed.iter().filter(|(it, _)| *it == from).map(|(_, port)| *port).collect();
-        sources.into_iter().map(|from| Opening { ports: ports_of(from), from }).collect()
+        (ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(), forbidden)
     }
 
     /// The port needs a certificate, and laptops and CI have no fixed addresses. So it is opened to everyone, unless the
-    /// user has limited it.
-    fn closed_agent_port(
+    /// user has limited it or uses a tunnel.
+    fn agent_needs<'a>(
         &self,
-        plan: &HostPlan,
+        plan: &'a HostPlan,
         firewall: &Firewall,
         inventory: &Inventory,
-    ) -> Vec<(Option<IpAddr>, u16)> {
+    ) -> Vec<Need<'a>> {
         let facts = &plan.host.facts;
         let agent = &plan.settings.agent;
         let port = agent.listen.port();
+        let has_tunnel = self.route(&plan.host) == Route::Tunnel;
         let peers = inventory.iter().filter(|(name, _)| *name != agent.host);
         let mut callers: Vec<_> = peers.map(|(_, peer)| (peer.ip(), agent.advertise.ip())).collect();
         let is_listening = |ip: &IpAddr| agent.listen.ip().is_unspecified() || agent.listen.ip() == *ip;
-        if self.route(&plan.host) != Route::Tunnel {
+        if !has_tunnel {
             callers.extend(facts.ssh_client.zip(facts.ssh_address.filter(is_listening)));
         }
-        callers.retain(|(from, to)| !firewall.admits(port, path(facts, Some(*from), *to)));
-        callers.into_iter().map(|(from, _)| (firewall.has_rule_for(port).then_some(from), port)).collect()
+        let is_limited = has_tunnel || firewall.has_rule_for(port);
+        let need = |(from, to)| Need {
+            port,
+            path: path(facts, Some(from), to),
+            rule_source: is_limited.then_some(from),
+        };
+        callers.into_iter().map(need).collect()
     }
 
     /// Warns of the ports of services that this run adds to the host, or gives a domain.
@@ -99,6 +119,23 @@ impl Planner<'_> {
         }
         warnings
     }
+}
+
+fn site_needs<'a>(plan: &'a HostPlan, inventory: &Inventory, fronts: &[Front]) -> Vec<Need<'a>> {
+    let facts = &plan.host.facts;
+    let mut needs = Vec::new();
+    if fronts.iter().any(|front| front.host.name() == plan.host.name() && !front.sites.is_empty()) {
+        let path = path(facts, None, public_address(plan));
+        needs.extend(CADDY_PORTS.map(|port| Need { port, path, rule_source: None }));
+    }
+    for (front, _, backend) in sites_of(plan, fronts) {
+        let from = inventory.iter().find(|(name, _)| *name == front.host.name() && *name != backend.host);
+        let Some(from) = from.map(|(_, address)| address.ip()) else { continue };
+        let path = path(facts, Some(from), backend.ip);
+        let ports = backend.ports.iter().copied().chain([backend.check.listen.port()]);
+        needs.extend(ports.map(|port| Need { port, path, rule_source: Some(from) }));
+    }
+    needs
 }
 
 /// The sites that this host serves requests of.

@@ -99,3 +99,10 @@ fn a_service_port_that_is_open_to_everyone_is_warned_of() {
     assert!(warnings("8080/tcp ALLOW IN Anywhere").contains("ufw lets anyone bypass Caddy"));
     assert_eq!(warnings("8080/tcp ALLOW IN 10.0.0.0/8"), "");
 }
+
+#[test]
+fn a_rule_that_denies_a_port_is_never_overridden() {
+    let plan = &with_ufw(Fleet::default().with_new(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
+    assert!(plan.openings.is_empty());
+    assert_eq!(plan.forbidden_ports, [7100].into());
+}
