@@ -129,6 +129,9 @@ impl Machine {
         words.extend(own);
         if self.make.root.is_none() {
             words.extend(foreign::hidden()?);
+        } else {
+            // For ufw.
+            words.push("--capability=CAP_NET_ADMIN".to_owned());
         }
         // Releases name the demo's service and the lab's files by their paths. Without what is mounted below: this host's root is.
         words.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));

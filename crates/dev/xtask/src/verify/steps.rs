@@ -133,7 +133,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "macos",
         about: "a type check of the command line for macOS",
-        when: When::Slow { share: 1, minutes: 4, paths: &["macos", "Cargo.lock", "dirstore", "nixstore"] },
+        when: When::Slow { share: 1, minutes: 5, paths: &["macos", "Cargo.lock", "dirstore", "nixstore"] },
         run: |shell, _| macos::check(shell),
     },
     Step {
