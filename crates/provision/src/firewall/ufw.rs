@@ -22,7 +22,7 @@ fn rule(line: &str) -> Option<Rule> {
         match word.trim_end_matches("/tcp") {
             "Anywhere" => (),
             address if address.contains('.') || network(address).is_some() => {
-                rule.to = Some(network(address)?)
+                rule.to = Some(network(address)?);
             }
             _ => rule.ports = Some(tcp_ports(word)?),
         }
