@@ -149,6 +149,10 @@ impl Facts {
         })
     }
 
+    pub fn has_firewall(&self) -> bool {
+        self.firewall.is_some()
+    }
+
     pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.addresses.iter().map(|(ip, _)| *ip)
     }

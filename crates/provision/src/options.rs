@@ -85,7 +85,7 @@ pub struct Https {
     /// HTML file that visitors get, with status 503, while no host serves.
     #[arg(long, value_name = "FILE")]
     pub maintenance_page: Option<PathBuf>,
-    /// Directory URL of the CA that issues the domain's certificate. It is kept for later runs; `default` returns to
+    /// Directory URL of the CA that issues the domain's certificate. It is kept for this service; `default` returns to
     /// Caddy's own, which is Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "domains", value_parser = acme_directory)]
     pub acme_directory: Option<String>,

@@ -76,6 +76,7 @@ fn remedy(distribution: &[String], package: &str) -> String {
     let is = |id: &str| distribution.iter().any(|it| it == id);
     let commands: &[&str] = match package {
         "caddy" if is("debian") => &[
+            "apt-get install curl gpg",
             "curl -fsSL https://dl.cloudsmith.io/public/caddy/stable/gpg.key | gpg --dearmor -o /usr/share/keyrings/caddy-stable-archive-keyring.gpg",
             "curl -fsSL https://dl.cloudsmith.io/public/caddy/stable/debian.deb.txt -o /etc/apt/sources.list.d/caddy-stable.list",
         ],

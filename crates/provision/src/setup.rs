@@ -157,10 +157,10 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
     inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
     firewalls::check(session, args, &draft, &inputs.findings).await?;
-    draft.choice_of_services.iter().for_each(|choice| session.warn(choice));
+    draft.doubts.iter().for_each(|doubt| session.warn(doubt));
     let borrows_account =
         args.user.is_none() && draft.hosts.iter().any(|it| it.borrows_account && it.copied_from.is_none());
-    if !args.ssh.dry_run && (borrows_account || draft.choice_of_services.is_some()) {
+    if !args.ssh.dry_run && (borrows_account || !draft.doubts.is_empty()) {
         session.frontend.confirm("set up the hosts")?;
     }
     survey::check_packages(session, args, &draft, &mut inputs.findings)?;
@@ -169,7 +169,9 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     }
     firewalls::check_visitors(session, args, &draft).await;
     // A dry run would find the ports closed that the real one opens.
-    if !(args.ssh.dry_run && draft.hosts.iter().any(|host| firewalls::is_opened(args, host))) {
+    let would_open = draft.hosts.iter().any(|host| firewalls::is_opened(args, host))
+        && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
+    if !(args.ssh.dry_run && would_open) {
         for front in &draft.fronts {
             https::ports::check(session, front, &inputs.status, &mut inputs.findings)?;
         }

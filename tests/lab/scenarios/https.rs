@@ -131,7 +131,7 @@ async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> 
         user.cli("push ./one --wait", 0).await?;
 
         let installed = user.snapshot()?;
-        contains(&user.setup(&format!("--domain www.{DOMAIN} {ACME}"), 1).await?, &["Caddy rejects", "its old files again"])?;
+        contains(&user.setup(&format!("--domain www.{DOMAIN} {ACME}"), 1).await?, &["Caddy rejects", "its old Caddy configuration again"])?;
         ensure!(user.snapshot()? == installed && user.shell(1, "cat /etc/caddy/Caddyfile")? == OWN);
 
         let output = user.setup(&format!("--domain {DOMAIN} {ACME}"), 0).await?;

@@ -67,7 +67,7 @@ pub(super) async fn check(
                 "{name}: a rule of {kind} denies port {}, which the fleet needs",
                 join(&host.forbidden_ports)
             ));
-            remedies.insert("change the rule that denies it: `ufw status numbered` lists them");
+            remedies.insert("remove or narrow the rule that denies it, which `ufw status numbered` lists; then repeat this command");
         }
         is_hopeless =
             is_hopeless || is_blocked(session, plan, host, &closed_ports(args, host), findings).await?;

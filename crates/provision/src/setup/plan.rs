@@ -56,8 +56,8 @@ pub(super) struct Plan {
     pub(super) fast: BTreeSet<ServiceName>,
     /// The services whose site has lost its last front host.
     pub(super) without_front: BTreeSet<ServiceName>,
-    /// The services that new hosts get, if the user may expect others.
-    pub(super) choice_of_services: Option<String>,
+    /// Warnings about choices that the user may not expect, and that are hard to change later.
+    pub(super) doubts: Vec<String>,
 }
 
 /// The results of testing an earlier plan on the hosts.
@@ -171,10 +171,13 @@ impl Planner<'_> {
             (host.openings, host.forbidden_ports) = self.openings(host, &inventory, &fronts);
             host.warnings.extend(self.port_warnings(host, &fronts));
         }
+        let networks =
+            hosts.iter().filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
+        let doubts = networks.chain(self.choice_of_services(&hosts)).collect();
         Ok(Plan {
             fronts,
             without_front,
-            choice_of_services: self.choice_of_services(&hosts),
+            doubts,
             fast: self.fast_services(&hosts)?,
             hosts,
             is_deployed,

@@ -188,7 +188,9 @@ fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<St
     let mut accounts: BTreeSet<String> = services.filter_map(|service| service.programs.user).collect();
     accounts.retain(|account| account != "root" && report.all("deleted").all(|deleted| deleted != account));
     let accounts = accounts.iter().map(|account| format!("the account {account}"));
-    let kept: Vec<String> = report.all("kept").map(str::to_owned).chain(custom).chain(accounts).collect();
+    let rules = host.facts.has_firewall().then(|| "the rules of its firewall".to_owned());
+    let kept: Vec<String> =
+        report.all("kept").map(str::to_owned).chain(custom).chain(accounts).chain(rules).collect();
     let kept = (!kept.is_empty()).then(|| format!("{name} keeps {}", join(kept)));
     let package =
         report.get("package").map(|_| format!("{name} has the package; remove it with its package manager"));

@@ -92,7 +92,7 @@ impl Frontend for Terminal {
     fn meter(&self, verb: &'static str) -> Meter {
         let mut meter = ProgressMeter::begin();
         Box::new(move |bytes_done, bytes| {
-            meter.show(verb, StageProgress { bytes_done, bytes, ..StageProgress::default() })
+            meter.show(verb, StageProgress { bytes_done, bytes, ..StageProgress::default() });
         })
     }
 

@@ -7,7 +7,7 @@ use api::{Exit, Failure, v1::StatusResponse};
 use super::{Backend, Front, FrontSite};
 use crate::{Report, Request, Session, facts::Host, join, setup::plan::Findings};
 
-/// Refuses a new site with a closed port, and warns of other closed ports.
+/// Refuses a closed port of a new site, front host or host, and warns of other closed ports.
 pub(in crate::setup) fn check(
     session: &Session,
     front: &Front,
@@ -30,7 +30,8 @@ pub(in crate::setup) fn check(
         );
         let is_optional = |(backend, port): &(&Backend, u16)| backend.optional.contains(port);
         if !closed.iter().all(is_optional) {
-            if site.is_new {
+            let is_new_front = front.host.facts.caddy.site(service).is_none();
+            if site.is_new || is_new_front || closed.iter().any(|it| it.0.is_new && !is_optional(it)) {
                 return Err(Failure::new(
                     Exit::Rejected,
                     text,

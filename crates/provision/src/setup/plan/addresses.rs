@@ -67,6 +67,27 @@ impl Planner<'_> {
         addresses.len() == self.hosts.len() && !self.findings.needs_ipv6
     }
 
+    /// Warns if the fleet uses a network of its own, which a new host has too, but would not use without `--address`.
+    pub(super) fn unused_network(&self, host: &Host, address: SocketAddr) -> Option<String> {
+        let oldest = self
+            .hosts
+            .first()
+            .filter(|it| !it.is_new() && host.is_new() && host.requested_address.is_none())?;
+        let used = oldest.facts.files.address()?.ip();
+        if [oldest.facts.ssh_address, oldest.facts.ipv4_address()].contains(&Some(used)) {
+            return None;
+        }
+        let interface = oldest.facts.interface_of(used)?;
+        let mut own = host.facts.addresses.iter().filter(|(_, name)| name == interface).map(|(ip, _)| *ip);
+        let better = own.find(|ip| ip.is_ipv4() == used.is_ipv4() && *ip != address.ip())?;
+        Some(format!(
+            "{} gets the address {}, but {} uses {used} on {interface}. For the same network, add `--address {better}`",
+            host.name(),
+            address.ip(),
+            oldest.name()
+        ))
+    }
+
     pub(super) fn route(&self, host: &Host) -> Route {
         self.findings.routes.get(&host.name()).copied().unwrap_or_default()
     }

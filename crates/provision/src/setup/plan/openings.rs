@@ -10,6 +10,7 @@ use crate::{
     facts::Facts,
     firewall::{Firewall, Opening, Path},
     join,
+    network::is_shared,
     setup::https::{Backend, CADDY_PORTS, Front, FrontSite},
 };
 
@@ -150,9 +151,15 @@ fn sites_of<'a>(
     })
 }
 
-/// Behind NAT, visitors arrive at the private address.
+/// The address at which visitors arrive. Behind NAT, that is the private one at which SSH arrives too, unless it uses a VPN.
 fn public_address(plan: &HostPlan) -> IpAddr {
-    plan.host.facts.public_address().filter(IpAddr::is_ipv4).unwrap_or(plan.settings.agent.advertise.ip())
+    let facts = &plan.host.facts;
+    let behind_nat = facts.ipv4_address().filter(|ip| !is_shared(*ip));
+    facts
+        .public_address()
+        .filter(IpAddr::is_ipv4)
+        .or(behind_nat)
+        .unwrap_or(plan.settings.agent.advertise.ip())
 }
 
 fn path(facts: &Facts, from: Option<IpAddr>, to: IpAddr) -> Path<'_> {

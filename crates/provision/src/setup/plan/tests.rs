@@ -315,12 +315,12 @@ fn an_account_that_setup_did_not_create_is_warned_of() {
 #[test]
 fn a_new_host_names_its_services_if_the_others_differ() {
     let mut fleet = Fleet::running(2).with_new(1);
-    assert_eq!(fleet.whole_plan("").unwrap().choice_of_services, None);
+    assert!(fleet.whole_plan("").unwrap().doubts.is_empty());
     fleet.file(0, "40-service-redis.toml").push_str("service.redis.user = 'redis'");
-    let choice = fleet.whole_plan("").unwrap().choice_of_services.unwrap();
+    let choice = fleet.whole_plan("").unwrap().doubts.concat();
     assert!(
         choice.contains("h3 will get the services of h1, and run redis, web, although h2 runs web"),
         "{choice}"
     );
-    assert_eq!(fleet.whole_plan("--only --service web").unwrap().choice_of_services, None);
+    assert!(fleet.whole_plan("--only --service web").unwrap().doubts.is_empty());
 }

@@ -106,3 +106,29 @@ fn a_rule_that_denies_a_port_is_never_overridden() {
     assert!(plan.openings.is_empty());
     assert_eq!(plan.forbidden_ports, [7100].into());
 }
+
+/// Hosts behind NAT with a second, private network.
+fn with_eth1(mut fleet: Fleet) -> Fleet {
+    for (number, host) in (1..).zip(&mut fleet.hosts) {
+        let addresses = [([10, 0, 0, number], "eth0"), ([192, 168, 0, number], "eth1")];
+        host.facts.addresses = addresses.map(|(ip, name)| (ip.into(), name.to_owned())).into();
+    }
+    fleet.hosts[0].requested_address = Some([192, 168, 0, 1].into());
+    fleet
+}
+
+#[test]
+fn a_rule_for_the_private_interface_admits_no_visitors() {
+    let fleet = with_eth1(with_caddy(Fleet::default().with_new(1), "2.6.2"));
+    let plan = &with_ufw(fleet, "Anywhere on eth1 ALLOW IN Anywhere").plan(SHOP).unwrap()[0];
+    assert_eq!(commands(plan), ["ufw allow 80,443/tcp"]);
+    assert_eq!(plan.warnings, [""; 0]);
+}
+
+#[test]
+fn a_new_host_outside_the_private_network_is_warned_of() {
+    let mut fleet = with_eth1(Fleet::default().with_new(1));
+    fleet.apply();
+    let doubts = with_eth1(fleet.with_new(1)).whole_plan("").unwrap().doubts;
+    assert!(doubts.concat().contains("add `--address 192.168.0.2`"), "{doubts:?}");
+}
