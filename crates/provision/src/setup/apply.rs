@@ -11,6 +11,7 @@ use model::{
     ServiceName,
     fleet::{LEVEL_4, LEVEL_5, Operator},
 };
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     https,
@@ -29,6 +30,9 @@ use crate::{
     packages,
 };
 
+/// A host remembers a balancer's checks for 8 s. Until then, those that named no port prevent a blue-green update.
+const OLD_CHECKS_EXPIRY: Duration = Duration::from_secs(9);
+
 /// Returns the summary's lines about the sites.
 pub(super) async fn run(
     session: &mut Session,
@@ -37,6 +41,7 @@ pub(super) async fn run(
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
     install(session, args, plan).map_err(incomplete)?;
+    let installed = Instant::now();
     session.connect().await?;
     let settings: Vec<_> = plan.hosts.iter().map(|host| &host.settings).collect();
     cluster::wait(session, &settings, args.timeout).await?;
@@ -56,6 +61,11 @@ pub(super) async fn run(
     let mut sites = Vec::new();
     for front in &plan.fronts {
         sites.extend(https::verify(session, front, args.timeout).await?);
+    }
+    let mut existing = plan.fronts.iter().flat_map(|front| &front.sites).filter(|site| !site.is_new);
+    if existing.any(|site| site.backends.iter().any(|backend| !backend.optional.is_empty())) {
+        session.progress("waiting until the hosts count only Caddy's new checks");
+        sleep_until(installed + OLD_CHECKS_EXPIRY).await;
     }
     Ok(sites)
 }
