@@ -61,6 +61,6 @@ async fn failed_discovery_names_its_cause() -> Result<()> {
     cloud.control.act(&stage.fleet.agents[0].host, Act::Stop).await?;
     fails("status --agent ec2:demo", "no running instance in eu-central-1").await?;
     cloud.control.add_fault(&Fault::of("ec2:DescribeInstances", FaultKind::Denied)).await?;
-    fails("status --agent ec2:demo", "your AWS identity needs ec2:DescribeInstances").await?;
+    fails("status --agent ec2:demo", "your AWS identity has ec2:DescribeInstances").await?;
     Ok(())
 }
