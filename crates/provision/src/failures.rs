@@ -1,4 +1,4 @@
-//! Adds to a failure what the user must know to go on.
+//! Adds context and advice to failures.
 
 use api::{Exit, Failure};
 use model::HostId;

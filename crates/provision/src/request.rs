@@ -88,7 +88,7 @@ pub enum Request<'a> {
     AllowInUfw(String),
 }
 
-/// What must follow a change of files.
+/// A reload or restart that a change of files makes necessary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     ReloadAgent,

@@ -30,7 +30,7 @@ use crate::{
     verify::StepResult,
 };
 
-/// What it is built for unless something else is asked for.
+/// The default target.
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The package with all programs: a workspace of its own.
 const MANIFEST: &str = "packaging/Cargo.toml";
@@ -42,7 +42,7 @@ const IS_ON_LINUX: bool = cfg!(target_os = "linux");
 /// What is packaged.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// What it is built for. A target for macOS has only the command line, and needs a Mac. Arm and macOS are untried.
+    /// Target triple. A target for macOS has only the command line, and needs a Mac. Arm and macOS are untried.
     #[arg(long, value_name = "TRIPLE", default_value = TARGET)]
     target: String,
     /// Package what `cargo verify` builds: without AWS, not optimised, and only for systems that are not older than this one.
