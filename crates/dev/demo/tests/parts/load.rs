@@ -30,7 +30,7 @@ impl Fleet {
         let client = Client::new(&server.admin_url(), "web").unwrap();
         let mut services = Vec::new();
         for host in HOSTS {
-            services.push(serve(([127, 0, 0, 1], 0).into(), release, host).await);
+            services.push(serve(release, host).await);
         }
         let fleet = Self { server, client, services };
         for index in 0..HOSTS.len() {
@@ -57,13 +57,13 @@ impl Fleet {
         self.until(index, TargetHealth::InService).await;
     }
 
-    /// Drains a host and replaces its release, as an agent does.
+    /// Drains a host and replaces its release, as an agent does. The new one takes a new port, because another test may
+    /// hold the old one by then.
     async fn change(&mut self, index: usize, release: &str) {
-        let address = self.services[index].address();
         self.client.leave(&self.target(index)).await.unwrap();
         self.until(index, TargetHealth::Absent).await;
         self.services.remove(index).stop(STOP_GRACE).await;
-        self.services.insert(index, serve(address, release, HOSTS[index]).await);
+        self.services.insert(index, serve(release, HOSTS[index]).await);
         self.admit(index).await;
     }
 
@@ -77,7 +77,8 @@ impl Fleet {
     }
 }
 
-async fn serve(listen: SocketAddr, release: &str, host: &str) -> Service {
+async fn serve(release: &str, host: &str) -> Service {
+    let listen = ([127, 0, 0, 1], 0).into();
     let (release, host) = (release.to_owned(), host.to_owned());
     Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
 }
@@ -165,7 +166,7 @@ async fn closing_server(bad: u32) -> SocketAddr {
 
 #[tokio::test]
 async fn a_connection_that_is_too_old_gets_no_more_requests() {
-    let service = serve(([127, 0, 0, 1], 0).into(), "r1", "h1").await;
+    let service = serve("r1", "h1").await;
     let options = LoadOptions {
         short_workers: 1,
         long_workers: 0,
@@ -201,8 +202,10 @@ async fn a_connection_closed_between_requests_is_no_failure_and_half_an_answer_i
 
 #[tokio::test]
 async fn a_target_that_is_not_there_is_a_failure() {
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let load = Load::start(LoadOptions::new(gone));
+    // The socket refuses connections, and keeps other tests off its port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let load = Load::start(LoadOptions::new(closed.local_addr().unwrap()));
     wait_for("failures", || async { (load.snapshot().failed > 20).then_some(()) }).await;
     let totals = load.stop().await;
     assert_eq!(totals.failed, totals.requests);
