@@ -56,7 +56,7 @@ async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_wh
         }
         let log = ends(&mut stage, number).await?;
         let last = log.lines().last().unwrap_or_default();
-        let remedy = format!("`deployinator hosts remove {name} --reason WHY`, delete identity.json");
+        let remedy = format!("`deployinatord reset-cluster --state-dir {}`", state.display());
         ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{what}: {log}");
     }
     let agent = &stage.fleet.agents[number];
@@ -95,7 +95,7 @@ async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_wh
     Ok(())
 }
 
-/// Does on a host what its agent says when its Raft file is damaged.
+/// Resets a host by hand, as the manual of release 0.4.0 describes.
 fn forget_the_cluster(stage: &Stage, number: usize) -> Result<()> {
     let state = &stage.fleet.agents[number].state;
     for file in ["identity.json", "forming.json", "peers.json"] {
@@ -126,8 +126,7 @@ async fn the_only_voter_comes_back_from_a_backup_as_it_is_told_when_its_raft_fil
     done(&stage, &[0], &format!("cluster backup --to {file}")).await?;
     stage.fleet.stop(0).await?;
     let said = damaged(&stage, 0).await?;
-    let remedy = "`deployinator cluster recover --from BACKUP --lost h1 --reason WHY`";
-    ensure!(said.contains(remedy) && said.contains("only voter"), "{said}");
+    ensure!(said.contains("`deployinatord reset-cluster "), "{said}");
 
     forget_the_cluster(&stage, 0)?;
     stage.fleet.start(0)?;
@@ -156,7 +155,7 @@ async fn a_majority_whose_raft_files_are_damaged_is_rebuilt_from_who_is_left_and
         stage.fleet.stop(number).await?;
         let said = damaged(&stage, number).await?;
         let name = &stage.fleet.agents[number].host;
-        ensure!(said.contains(&format!("`deployinator cluster recover --lost {name} ")), "{said}");
+        ensure!(said.contains(&format!("Run this on {name}")), "{said}");
     }
     let (code, text) = typed(&stage, &[0], "hosts remove h2 --reason damaged --yes").await?;
     ensure!(code == 69, "without a majority no host is removed: {code}: {text}");

@@ -2,6 +2,7 @@
 //!
 //! Promise: each test takes the seed of `DEPLOYINATOR_SEED` in place of its own ones, and says which seed failed.
 
+mod losses;
 mod user_commands;
 
 use std::time::Duration;

@@ -60,6 +60,7 @@ mod secrets;
 mod security;
 mod services;
 mod signatures;
+mod small_fleets;
 mod stops;
 mod system;
 mod tls;

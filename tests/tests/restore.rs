@@ -245,9 +245,6 @@ async fn a_cluster_that_was_rebuilt_and_lost_as_well_is_rebuilt_from_the_backup_
     assert_eq!(show(&stage, one).await?.cluster, second);
 
     stage.fleet.lose(other)?;
-    let without = format!("cluster recover --lost {other_name} --reason flood --yes");
-    let (code, text) = typed(&stage, &[one], &without).await?;
-    ensure!(code == 5 && text.contains("--from"), "{code}: {text}");
     let recover =
         format!("cluster recover --from {file} --lost {one_name} {other_name} --reason flood --yes");
     done(&stage, &[one], &recover).await?;

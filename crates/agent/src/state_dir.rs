@@ -33,7 +33,7 @@ pub(crate) enum StateError {
     #[error("state directory {path} is in use by another agent; stop that one first")]
     InUse { path: PathBuf },
     #[error(
-        "state directory {path} belongs to host {owner}, but this is {configured}; give each host its own directory, or empty this one to start as a new host"
+        "state directory {path} belongs to host {owner}, but this is {configured}; give each host its own directory, or move this one aside to start as a new host"
     )]
     AnotherHost { path: PathBuf, owner: String, configured: HostId },
     #[error(
@@ -153,6 +153,11 @@ impl StateDir {
         self.path.join("forming.json")
     }
 
+    /// The saved checkpoints of this host's services.
+    pub(crate) fn checkpoints(&self) -> PathBuf {
+        self.path.join("checkpoints.json")
+    }
+
     /// The last known members.
     pub(crate) fn peers(&self) -> PathBuf {
         self.path.join("peers.json")
@@ -183,8 +188,7 @@ impl StateDir {
 
     /// The Raft directory of a cluster. A cluster that this host switched to uses a subdirectory of the first cluster's.
     pub(crate) fn raft(&self, cluster: &ClusterId, switched: bool) -> PathBuf {
-        let first = self.path.join("raft");
-        if switched { first.join(cluster.as_str()) } else { first }
+        raft_in(&self.path, cluster, switched)
     }
 
     /// Creates the Raft directory of a rebuilt cluster.
@@ -219,6 +223,18 @@ impl StateDir {
         created.map_err(|source| StateError::NotWritable { path: path.clone(), source })?;
         Ok(path)
     }
+}
+
+/// Like [`StateDir::raft`], for a directory that is not open.
+pub(crate) fn raft_in(state_dir: &Path, cluster: &ClusterId, switched: bool) -> PathBuf {
+    let first = state_dir.join("raft");
+    if switched { first.join(cluster.as_str()) } else { first }
+}
+
+/// The Raft node that a state directory belongs to, if an agent has used it.
+pub(crate) fn node_in(state_dir: &Path) -> Result<Option<raft::NodeId>, FileError> {
+    let identity = state_file::read::<Identity>(&state_dir.join("identity.json"))?;
+    Ok(identity.and_then(|it| crate::node_id(&it.host.parse().ok()?, &it.state.simple().to_string()).ok()))
 }
 
 /// Creates a directory and its parents with exactly this mode, regardless of the umask. Existing directories are not

@@ -16,7 +16,7 @@ pub enum FileError {
     Write { path: PathBuf, source: io::Error },
     /// The content is truncated or in an unknown format. No repair is attempted.
     #[error(
-        "{path} is damaged and cannot be repaired automatically; remove the host from the fleet, empty its state directory, and start it again"
+        "{path} is damaged and cannot be repaired automatically; remove the host from the fleet, move its state directory aside, and start it again. Do not delete that directory: it has the secrets and persistent data"
     )]
     Damaged { path: PathBuf, source: serde_json::Error },
 }
@@ -41,9 +41,21 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
 /// # Errors
 /// The file cannot be written. The old content then remains.
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
+    write_with_mode(path, value, atomicfile::PUBLIC)
+}
+
+/// Like [`write()`], for a file that only its owner may read.
+///
+/// # Errors
+/// The file cannot be written. The old content then remains.
+pub fn write_private<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
+    write_with_mode(path, value, atomicfile::PRIVATE)
+}
+
+fn write_with_mode<T: Serialize>(path: &Path, value: &T, mode: u32) -> Result<(), FileError> {
     let fail = |source| FileError::Write { path: path.to_owned(), source };
     let text = serde_json::to_vec_pretty(value).map_err(|error| fail(io::Error::other(error)))?;
-    atomicfile::blocking(|| atomicfile::replace(path, &text, atomicfile::PUBLIC)).map_err(fail)
+    atomicfile::blocking(|| atomicfile::replace(path, &text, mode)).map_err(fail)
 }
 
 #[cfg(test)]

@@ -38,6 +38,16 @@ pub struct Salvaged<M> {
     pub held: LogPosition,
 }
 
+/// Checks that a stopped node's store exists and is intact.
+///
+/// # Errors
+/// The file is missing, is inaccessible or fails validation.
+pub fn verify<M: Machine>(dir: &Path, node: &NodeId, cluster: &ClusterId) -> Result<(), OpenError> {
+    Store::check_exists(dir)?;
+    Store::open::<M>(dir, node, cluster)?.close();
+    Ok(())
+}
+
 /// Replays a stopped node's whole log, because entries that it does not know to be committed may have been
 /// acknowledged. Returns `None` if the store is empty.
 ///

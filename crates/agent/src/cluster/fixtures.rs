@@ -30,6 +30,7 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         obeyed: None,
         migrated: BTreeMap::new(),
         migrated_before: BTreeMap::new(),
+        holdings: BTreeMap::new(),
         system: None,
     });
     let mut fleet = Fleet::default();

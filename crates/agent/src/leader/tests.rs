@@ -38,6 +38,7 @@ async fn enrol(link: &Link, host: &HostId) {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        holdings: Default::default(),
         system: None,
     };
     link.propose(Act::Enrol(enrolment), TEST_TIMEOUT).await.unwrap();

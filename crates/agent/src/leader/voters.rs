@@ -156,7 +156,14 @@ async fn adjust(
     wanted.extend(unenrolled);
     let voters: BTreeSet<NodeId> = status.voters.keys().cloned().collect();
     if wanted == voters && !status.changing {
-        return remove_learners(link, status).await;
+        let is_candidate = |node: &NodeId, host: &HostId| {
+            !voters.contains(node) && (status.learners.contains_key(node) || responsive.contains(host))
+        };
+        let others = nodes.iter().filter(|(node, (host, _))| voters.len() == 1 && is_candidate(node, host));
+        let standby = others.max_by_key(|(node, (host, _))| {
+            (responsive.contains(*host), status.learners.contains_key(*node))
+        });
+        return set_standby(link, status, standby.map(|(node, (_, address))| (node, *address))).await;
     }
     // With TLS, members reject Raft messages from a host that has left, so a leader that removed itself could not hand
     // over. Let its successor remove it instead, unless the successor might be leaving too.
@@ -223,10 +230,19 @@ async fn update_addresses(
     Ok(())
 }
 
-/// Removes learners, which exist only to become voters. A removed learner follows a member like any other host.
-async fn remove_learners(link: &Link, status: &RaftStatus) -> Result<(), ChangeError> {
-    for node in status.learners.keys() {
+/// Keeps `standby` as the only learner: it has a copy of a sole voter's log. Other learners exist only to become voters,
+/// and follow a member like any other host once they are removed.
+async fn set_standby(
+    link: &Link,
+    status: &RaftStatus,
+    standby: Option<(&NodeId, SocketAddr)>,
+) -> Result<(), ChangeError> {
+    for node in status.learners.keys().filter(|node| standby.is_none_or(|(standby, _)| standby != *node)) {
         link.node().remove_learner(node.clone(), CHANGE_TIMEOUT).await?;
+    }
+    if let Some((node, address)) = standby.filter(|(node, _)| !status.learners.contains_key(*node)) {
+        info!(%node, "adding a learner, which keeps a copy of the log");
+        link.node().add_learner(node.clone(), address, CHANGE_TIMEOUT).await?;
     }
     Ok(())
 }

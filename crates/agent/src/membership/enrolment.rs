@@ -12,17 +12,18 @@ use model::{
 };
 use ports::fault::Chain;
 use tokio::{sync::watch, time::timeout};
-use tracing::error;
+use tracing::{error, info};
 
 use crate::{
     cluster::link::Link,
     context::Context,
-    membership::address_changes,
+    membership::{address_changes, checkpoints},
     services::{self, RunningServices},
     tasks::Task,
 };
 use host::{ledger, state_file::FileError};
 
+const AWAITS_ADOPTION: &str = "this host has services from another cluster; this one adopts them once all of its agents support fleet level 5";
 /// Pause between enrolment attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long an enrolment waits for this host's zone. A later answer causes another enrolment.
@@ -46,7 +47,7 @@ async fn zone_changes(context: &Context, enrolled: Option<String>) {
     }
 }
 
-fn enrolment(
+pub(super) fn enrolment(
     context: &Context,
     declares: BTreeMap<ServiceName, Declaration>,
     zone: Option<String>,
@@ -75,7 +76,21 @@ fn enrolment(
         migrated: migrated.collect(),
         migrated_before: before.collect(),
         system: settings.system.as_ref().map(crate::system::declaration),
+        holdings: BTreeMap::new(),
     })
+}
+
+/// The enrolment of a host that waits for fleet level 5. A new cluster adopts nothing below that level, and would treat
+/// the host's services as new ones.
+fn without_services(enrolment: Enrolment) -> Enrolment {
+    Enrolment {
+        declares: BTreeMap::new(),
+        migrated: BTreeMap::new(),
+        migrated_before: BTreeMap::new(),
+        system: None,
+        holdings: BTreeMap::new(),
+        ..enrolment
+    }
 }
 
 /// Returns when this host's declarations differ from `declared`.
@@ -111,10 +126,16 @@ pub(crate) async fn enrol(
     loop {
         let zone = own_zone(&context).await;
         let declares = services::declarations(&context, &running.borrow_and_update());
-        let enrolment = match enrolment(&context, declares.clone(), zone.clone()) {
+        let with_holdings =
+            |own| Ok(Enrolment { holdings: checkpoints::holdings_for(&context, link.cluster())?, ..own });
+        let enrolment = match enrolment(&context, declares.clone(), zone.clone()).and_then(with_holdings) {
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
         };
+        let awaits_adoption = !enrolment.holdings.is_empty()
+            && context.predecessors.is_empty()
+            && assigned.borrow().level < LEVEL_5;
+        let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
         // Below these levels, the fleet drops these fields.
         let fields = declares.values().flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback, LEVEL_5)]);
         let dropped = fields.filter(|(is_set, level)| *is_set && assigned.borrow().level < *level);
@@ -129,6 +150,18 @@ pub(crate) async fn enrol(
             Ok((_, Reply::Refused(refusal))) => {
                 error!(%refusal, "the fleet rejected this host; remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one");
                 tokio::time::sleep(Duration::from_secs(5)).await;
+                continue;
+            }
+            Ok((revision, _)) if awaits_adoption => {
+                enrolled.send_replace(true);
+                info!("{AWAITS_ADOPTION}");
+                task.record(Some(AWAITS_ADOPTION));
+                let is_ready = |now: &Arc<Assignment>| {
+                    now.level >= LEVEL_5 || now.needs_enrolment(link.proposer(), revision)
+                };
+                if assigned.wait_for(is_ready).await.is_err() {
+                    return;
+                }
                 continue;
             }
             Ok((revision, _)) => {

@@ -22,6 +22,7 @@ use crate::{
 
 /// The parts of the agent that exist once it is in a cluster.
 pub(crate) struct Membership {
+    pub(crate) context: Arc<Context>,
     pub(crate) link: Link,
     pub(crate) distribution: Arc<Distribution>,
     pub(crate) services: watch::Receiver<RunningServices>,

@@ -26,8 +26,9 @@ use crate::{
     host_of, leader,
     membership::{
         address_changes::AddressChanges,
-        enrolment,
+        checkpoints, enrolment,
         handle::{AgentHandle, Membership},
+        recovery::survey,
         status_reports,
     },
     node_id, notifications,
@@ -44,7 +45,7 @@ pub(crate) enum JoinError {
     Node { cluster: ClusterId, source: OpenError },
     /// The Raft file is damaged or missing. The node's votes are lost, so it must not restart under the same identity.
     #[error(
-        "this host's Raft state for cluster {cluster} is lost; its services keep running. To have it join as a new node, run `deployinator hosts remove {host} --reason WHY`, delete identity.json, forming.json, peers.json and raft in {}, and start its agent. If the other voters are not a majority, the removal is refused until you recover the cluster. If a voter is left, run `deployinator cluster recover --lost {host} --reason WHY`. If this host was the only voter, delete the same files, start the agent, and run `deployinator cluster recover --from BACKUP --lost {host} --reason WHY`",
+        "this host's Raft state for cluster {cluster} is lost; its services keep running. Run this on {host}, which keeps its services, secrets and data: `deployinatord reset-cluster --state-dir {}`",
         dir.display()
     )]
     Lost {
@@ -77,6 +78,12 @@ pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<A
 async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, JoinError> {
     let Context { settings, peers, connections, leadership, tasks: runner, .. } = &*context;
     let host = &settings.agent.host;
+    let is_restart = context.state.had_raft(&cluster);
+    if is_restart {
+        checkpoints::record_cluster(&context, &cluster);
+    } else {
+        checkpoints::prepare_to_join(&context).map_err(ServiceError::from)?;
+    }
     let node = open_node(&context, &cluster).await?;
     info!(%cluster, node = %node.status().borrow().node, "started in the cluster");
     let deps = LinkDeps {
@@ -90,6 +97,18 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     let (assign, assigned) = watch::channel(Arc::new(Assignment::default()));
     let (set_enrolled, enrolled) = watch::channel(false);
     let mut tasks = JoinSet::new();
+    // In a fleet of two, this host may be a majority by itself, although the other one has taken over.
+    if is_restart && peers.members().len() == 2 {
+        let guard = link.block_proposals().await;
+        let check = survey::wait_if_replaced(context.clone(), link.cluster().clone());
+        tasks.spawn(async move {
+            check.await;
+            drop(guard);
+        });
+    }
+    tasks.spawn(runner.run("checkpoints".into(), |task| {
+        checkpoints::save(task, context.clone(), link.cluster().clone(), assigned.clone())
+    }));
     let moved = Arc::new(Notify::new());
     let (roster, running) = watch::channel(RunningServices::new());
     let distribution = Distribution::new(context.clone(), link.clone());
@@ -160,6 +179,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
         services: running,
         enrolled,
         predecessors,
+        context: context.clone(),
         tasks: Mutex::new(tasks),
     })
 }

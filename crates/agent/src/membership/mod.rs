@@ -1,9 +1,11 @@
 //! This host's membership of a cluster: forms, joins or recovers the cluster, and starts the tasks that depend on it.
 
 mod address_changes;
+mod checkpoints;
 mod enrolment;
 pub(crate) mod forming;
 pub(crate) mod handle;
 pub(crate) mod join;
+pub(crate) mod local_view;
 pub(crate) mod recovery;
 pub(crate) mod status_reports;

@@ -72,8 +72,21 @@ enum Command {
         /// The receiver. The default is all of them.
         name: Option<String>,
     },
+    /// Set this host's damaged Raft log aside, so that its agent starts again. Services, secrets and data stay.
+    ResetCluster {
+        /// The agent's state directory.
+        #[arg(long, default_value = "/var/lib/deployinator")]
+        state_dir: PathBuf,
+    },
     /// Run as PID 1 of a container: reap orphans, pass on signals, and restart the agent while services keep running.
     Init {
+        /// Configuration file, or a directory whose *.toml files are merged in name order.
+        #[arg(long, default_value = "/etc/deployinator")]
+        config: PathBuf,
+    },
+    /// Drain and stop this host's services until the agent starts again. Its unit runs this when the host shuts down.
+    #[command(hide = true)]
+    Shutdown {
         /// Configuration file, or a directory whose *.toml files are merged in name order.
         #[arg(long, default_value = "/etc/deployinator")]
         config: PathBuf,
@@ -150,6 +163,9 @@ pub fn main(version: &'static str) -> ExitCode {
                 run(&config, settings)
             })
         }
+        Command::Shutdown { config } => {
+            with_settings(&config, adapters::CHECK_TIMEOUT, |settings, _| shut_down(&config, settings))
+        }
         Command::Init { config } => {
             let arguments = ["run".into(), "--config".into(), config.into()];
             supervisor::init::run(&host::own_program::this(), &arguments)
@@ -175,6 +191,7 @@ pub fn main(version: &'static str) -> ExitCode {
             let _ = io::stdout().write_all(&script);
             ExitCode::SUCCESS
         }
+        Command::ResetCluster { state_dir } => exit_code(super::reset_cluster::run(&state_dir)),
         Command::Man { dir } => exit_code(man(dir.as_deref())),
         Command::Container { argv } => supervisor::container::init::run(&argv),
         Command::Responder { dir } => exit_code(supervisor::responder::run(&dir)),
@@ -240,6 +257,15 @@ fn check_connectivity(path: &Path, settings: Settings) -> ExitCode {
     match single_threaded_runtime().map(|it| it.block_on(preflight::connectivity::check(path, settings))) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(api::Exit::Unavailable.code()),
+        Err(error) => fail(&error),
+    }
+}
+
+fn shut_down(path: &Path, settings: Settings) -> ExitCode {
+    logging::init(&settings);
+    let configuration = Configuration::new(path, settings);
+    match single_threaded_runtime() {
+        Ok(runtime) => exit_code(runtime.block_on(super::standalone::shut_down(&configuration))),
         Err(error) => fail(&error),
     }
 }

@@ -1,5 +1,6 @@
 //! Builds the fleet's status and the results of rollouts. The API, metrics and notifications share them, so they agree.
 
+mod adoption;
 mod advice;
 pub(crate) mod channels;
 mod database;

@@ -25,17 +25,28 @@ pub(crate) fn status(
     source: Source,
 ) -> Result<v1::StatusResponse, Status> {
     let fleet = link.node().state().borrow().clone();
+    status_of(context, link, &fleet, only, source)
+}
+
+/// Like [`status`], for a state other than this agent's replica.
+pub(crate) fn status_of(
+    context: &Context,
+    link: &Link,
+    fleet: &Fleet,
+    only: Option<&ServiceName>,
+    source: Source,
+) -> Result<v1::StatusResponse, Status> {
     let raft = link.node().status().borrow().clone();
     let (view, stale) = source.into_parts();
     if let Some(service) = only.filter(|_| stale.is_none()) {
-        find_service(&fleet, service)?;
+        find_service(fleet, service)?;
     }
     let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
     let (mut system, services): (Vec<_>, Vec<_>) = services
-        .map(|(name, service)| service_status(context, &fleet, name, service, view.as_ref()))
+        .map(|(name, service)| service_status(context, fleet, name, service, view.as_ref()))
         .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
-    let profiles = view.as_ref().map(|view| view.profiles.present(&fleet)).unwrap_or_default();
+    let profiles = view.as_ref().map(|view| view.profiles.present(fleet)).unwrap_or_default();
     Ok(v1::StatusResponse {
         cluster: link.cluster().to_string(),
         leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
@@ -52,8 +63,9 @@ pub(crate) fn status(
         wrong_clocks: profiles.wrong_clocks(),
         notices: view
             .iter()
-            .flat_map(|view| profiles.notices(&fleet, &view.expired))
-            .chain(api::secret_notices(&fleet))
+            .flat_map(|view| profiles.notices(fleet, &view.expired))
+            .chain(api::secret_notices(fleet))
+            .chain(super::adoption::notices(fleet))
             .collect(),
         fleet_level: fleet.level,
         platform: host::images::platform(),

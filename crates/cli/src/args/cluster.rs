@@ -45,6 +45,9 @@ pub(crate) struct Recover {
     /// Restore from this backup, if every voter's disk is lost.
     #[arg(long, value_name = "FILE")]
     pub(crate) from: Option<PathBuf>,
+    /// Keep what the hosts run, if there is neither a voter's disk nor a backup.
+    #[arg(long, conflicts_with = "from")]
+    pub(crate) adopt: bool,
     /// Show what would be kept and what would be lost, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,

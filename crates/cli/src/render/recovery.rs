@@ -56,6 +56,10 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
                 "changes after revision {revision} are lost; the remaining hosts report what they run"
             ));
         }
+        None if *revision == 0 => lines.push(
+            "the hosts keep their releases, secrets and policies; the history, quarantines and bans are lost"
+                .into(),
+        ),
         None => {
             lines.push(format!(
                 "{host} rebuilds it as of revision {revision}; the last revision known to be \
@@ -69,7 +73,7 @@ pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String
     if !preview.replaces.is_empty() {
         let cluster = &preview.replaces;
         lines.push(format!(
-            "cluster {cluster}, which {host} is in now, is superseded; all of its changes are lost"
+            "cluster {cluster}, which {host} is in now, is superseded; all of its changes are lost, except what it has adopted from the hosts"
         ));
     }
     for paused in preview.paused.iter().chain(&preview.paused_system) {
@@ -107,7 +111,7 @@ pub(super) fn next(RecoveryResult { recovery, answers }: &RecoveryResult) -> Vec
         );
     }
     next.push("see what each host runs: `deployinator status`".into());
-    if recovery.taken_at_ms.is_none() {
+    if recovery.taken_at_ms.is_none() && recovery.revision > 0 {
         let lost = recovery.voters.iter().find(|voter| !voter.answers);
         if let Some(RecoveredVoter { host, .. }) = lost {
             next.push(format!(

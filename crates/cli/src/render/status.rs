@@ -9,7 +9,7 @@ use api::{
     },
     word,
 };
-use model::RolloutId;
+use model::{RolloutId, fleet::UNPROVEN_MIGRATION};
 
 use super::{
     gates, holds, hosts,
@@ -276,6 +276,12 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     for known in &service.migrations {
         match known.word() {
             MigrationWord::Failed if old.iter().any(|entry| entry.release == known.release) => (),
+            // There can be dozens, and a hold names the one that blocks a rollout.
+            MigrationWord::Unknown
+                if known.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) =>
+            {
+                ()
+            }
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => {
                 line(&paint.bad(&migrations::migration_line(known)));
@@ -297,8 +303,6 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         line(&channel_line(channel, options));
     }
     if service.mixed {
-        line(
-            &paint.busy("hosts run different releases after an abort; push the release that all should run"),
-        );
+        line(&paint.busy("hosts run different releases; push the release that all should run"));
     }
 }

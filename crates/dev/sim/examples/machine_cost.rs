@@ -75,6 +75,7 @@ impl Stand {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            holdings: Default::default(),
             system: None,
         }));
         self.sightings.hear(host, self.now);

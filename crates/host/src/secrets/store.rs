@@ -17,7 +17,8 @@ use std::{
 
 use model::{
     Fence, Revision, ServiceName,
-    secrets::{Assigned, BatchId, Entries, Held, MAX_TOTAL_BYTES},
+    fleet::Holdings,
+    secrets::{Assigned, BatchId, Entries, Entry, Held, MAX_TOTAL_BYTES, Version},
     time::WallTime,
 };
 use ports::supervisor::EnvironmentFile;
@@ -44,11 +45,20 @@ struct Content {
     unclaimed: BTreeMap<BatchId, WallTime>,
     /// The last assignment that changed the content. An older one must not delete anything.
     revision: Revision,
+    /// The host has joined a cluster that has not granted it the secrets yet, and may have their only copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    awaits_grant: bool,
 }
 
 impl Content {
     fn get(&self, batch: &BatchId, name: &str) -> Option<&String> {
         self.values.get(batch)?.get(name)
+    }
+
+    /// The values that an assignment has named.
+    fn claimed(&self) -> impl Iterator<Item = (&BatchId, &String, &String)> {
+        let batches = self.values.iter().filter(|(batch, _)| !self.unclaimed.contains_key(*batch));
+        batches.flat_map(|(batch, values)| values.iter().map(move |(name, value)| (batch, name, value)))
     }
 
     /// The environment file of a version, if all its values are here.
@@ -137,6 +147,52 @@ impl Store {
         Ok(found)
     }
 
+    /// Keeps all values until the host is granted the secrets again. Call it before the host joins a cluster.
+    ///
+    /// # Errors
+    /// The file cannot be changed.
+    pub fn keep_until_granted(&self) -> io::Result<()> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = self.read()?;
+        let awaits_grant = before.claimed().next().is_some();
+        // The revisions of two clusters cannot be compared.
+        let content = Content { revision: Revision::default(), awaits_grant, ..before.clone() };
+        if content == before {
+            return Ok(());
+        }
+        self.write(VALUES, &serde_json::to_vec(&content)?)
+    }
+
+    /// Adds the names of this host's secrets to its holdings, where the checkpoint lacks them. Values that nothing else
+    /// names become staged changes, so that they are kept.
+    ///
+    /// # Errors
+    /// The values cannot be read.
+    pub fn add_to(&self, holdings: &mut Holdings, now: WallTime) -> io::Result<()> {
+        let content = self.read()?;
+        holdings.batches = content.claimed().map(|(batch, ..)| batch.clone()).collect();
+        let checkpoint = &mut holdings.checkpoint;
+        let entry = |batch: &BatchId| Entry { batch: batch.clone(), by: "unknown".into(), at: now };
+        let identify = |(name, value): (String, String)| {
+            let (batch, ..) = content.claimed().find(|known| *known.1 == name && *known.2 == value)?;
+            Some((name, entry(batch)))
+        };
+        if let Some(id) = holdings.running.as_ref().and_then(|release| release.secrets)
+            && checkpoint.versions.iter().all(|version| version.id != id)
+            && let Ok(variables) = supervisor::environment::read(&[self.file(id)])
+            && let Some(entries) = variables.into_iter().map(identify).collect()
+        {
+            checkpoint.versions.push(Version { id, entries }.into());
+        }
+        for (batch, name, _) in content.claimed() {
+            let mut entries = checkpoint.versions.iter().filter_map(|version| version.entries.get(name));
+            if checkpoint.is_partial && entries.all(|entry| entry.batch != *batch) {
+                checkpoint.summary.staged_secrets.insert(name.clone(), Some(entry(batch)));
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the values that are not assigned, and the versions that are neither assigned nor `in_use`.
     ///
     /// # Errors
@@ -151,7 +207,7 @@ impl Store {
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.read()?;
-        if revision < before.revision {
+        if revision < before.revision || (before.awaits_grant && !assigned.is_granted) {
             return Ok(());
         }
         let versions = assigned.versions.iter().filter(|_| assigned.is_granted).map(|version| version.id);
@@ -166,6 +222,7 @@ impl Store {
         }
         old.into_iter().try_for_each(|file| fs::remove_file(file.path))?;
         let (mut content, wanted) = (before.clone(), assigned.values());
+        content.awaits_grant = false;
         let mut arrivals: Vec<WallTime> = content.unclaimed.values().copied().collect();
         arrivals.sort_unstable();
         let oldest = arrivals.iter().rev().take(MAX_UNCLAIMED).min().copied();

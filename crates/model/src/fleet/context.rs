@@ -13,7 +13,7 @@ pub(super) struct EventWriter {
     pub(super) revision: Revision,
     pub(super) at: WallTime,
     pub(super) events: Vec<Event>,
-    incarnation: Incarnation,
+    pub(super) incarnation: Incarnation,
 }
 
 impl EventWriter {

@@ -42,6 +42,8 @@ pub use self::{
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     cluster::{
+        adoption::{Adoption, UNPROVEN_MIGRATION},
+        checkpoint::{Checkpoint, Holdings, Summary},
         levels::{LEVEL_3, LEVEL_4, LEVEL_5, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
@@ -124,6 +126,9 @@ pub struct Fleet {
     /// The clusters that this one was rebuilt from, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<Predecessor>,
+    /// This cluster began by adopting services from one whose log was lost.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub has_adopted: bool,
     /// The lost cluster that is being restored to replace this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gives_way: Option<ClusterId>,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        ChannelState, Contract, Database, EventKind, HostService, MigrationLock, MigrationState, Migrations,
-        Operator, Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase, Secrets,
-        Submitted, context::ServiceContext,
+        Adoption, ChannelState, Contract, Database, EventKind, HostService, MigrationLock, MigrationState,
+        Migrations, Operator, Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase,
+        Secrets, Submitted, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -40,7 +40,7 @@ pub struct Service {
     /// Migration records by release. Kept permanently, so that no migration starts twice.
     pub migrations: BTreeMap<ReleaseId, Arc<Migrations>>,
     pub migration_lock: Option<MigrationLock>,
-    /// An operator left hosts on different releases, so they do not converge to the last completed one.
+    /// An abort or a lost log left hosts on different releases, so they do not converge to the last completed one.
     pub mixed: bool,
     /// The state of each channel, by address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -76,6 +76,9 @@ pub struct Service {
     pub is_restored: bool,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub secrets: Secrets,
+    /// Set from the service's adoption until its first rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adoption: Option<Arc<Adoption>>,
 }
 
 impl Service {
@@ -100,7 +103,8 @@ impl Service {
     /// Whether the service has neither a policy of its own nor a release.
     #[must_use]
     pub fn takes_first_policy(&self) -> bool {
-        self.policy == Policy::default() && self.rollouts.is_empty()
+        let has_adopted_policy = self.adoption.as_ref().is_some_and(|it| !it.checkpoint.is_partial);
+        self.policy == Policy::default() && self.rollouts.is_empty() && !has_adopted_policy
     }
 
     /// The releases that every host should have staged.

@@ -153,7 +153,7 @@ fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     );
     facts.extend(service.effective_policy().soak_ms.map(|soak_ms| ("Soak", seconds(soak_ms))));
     facts.extend(service.next.iter().map(|next| ("Next rollout", format!("r{}, {}", next.id, next.state()))));
-    facts.extend(service.mixed.then(|| ("Mixed", "Hosts run different releases after an abort".to_owned())));
+    facts.extend(service.mixed.then(|| ("Mixed", "Hosts run different releases".to_owned())));
     if let Some(channel) = &service.channel {
         facts.push(("Channel", channel.url.clone()));
         facts

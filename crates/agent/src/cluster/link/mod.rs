@@ -93,6 +93,8 @@ struct Inner {
     successors: Mutex<model::planner::Successors>,
     /// Held from a ban's check to its commit: two bans that pass separately could together cost the majority.
     ban_lock: tokio::sync::Mutex<()>,
+    /// Locked for writing while this node must commit nothing.
+    proposal_lock: Arc<tokio::sync::RwLock<()>>,
 }
 
 impl Link {
@@ -123,6 +125,7 @@ impl Link {
                 reported_members: Mutex::default(),
                 successors: Mutex::default(),
                 ban_lock: tokio::sync::Mutex::default(),
+                proposal_lock: Arc::default(),
             }),
         }
     }

@@ -15,7 +15,10 @@ use model::{
     planner::Successors,
 };
 use raft::ProposeError;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::OwnedRwLockWriteGuard,
+    time::{Instant, sleep},
+};
 
 use super::{CALL_TIMEOUT, Link, LinkError, Redirect, VERSION};
 use host::{clock, driver::Reporter};
@@ -185,6 +188,11 @@ impl Link {
         *self.inner.successors.lock().unwrap_or_else(PoisonError::into_inner) = successors;
     }
 
+    /// Keeps this node from accepting proposals as leader, until the guard is dropped.
+    pub(crate) async fn block_proposals(&self) -> OwnedRwLockWriteGuard<()> {
+        self.inner.proposal_lock.clone().write_owned().await
+    }
+
     /// Proposes a command on the local node only.
     ///
     /// If this node is not the leader, the error names the leader, if known.
@@ -193,6 +201,9 @@ impl Link {
         command: &Command,
         within: Duration,
     ) -> Result<(Revision, Reply), Redirect> {
+        if self.inner.proposal_lock.try_read().is_err() {
+            return Err(Redirect::new(None, "this agent is checking whether its cluster was replaced"));
+        }
         let mut _ban_guard = None;
         if let Act::Ban { ban, .. } = &command.act {
             _ban_guard = Some(self.inner.ban_lock.lock().await);

@@ -9,7 +9,7 @@ use tonic::Status;
 use super::principal::Principal;
 use crate::membership::handle::Membership;
 
-/// A host may propose only on its own behalf. The leader's commands are accepted from any member, because the proposer
+/// A host may propose only on its own behalf. The leader's commands are accepted from any voter, because the proposer
 /// may have just lost leadership.
 pub(crate) fn check_proposer(
     principal: &Principal,
@@ -47,11 +47,11 @@ pub(crate) fn check_proposer(
         | Act::Silent { .. }
         | Act::Depart { .. }
         | Act::RaiseLevel { .. } => {
-            if membership.link.member_hosts().contains(host) {
+            if membership.link.voter_hosts().contains(host) {
                 return Ok(());
             }
             Err(Status::permission_denied(format!(
-                "{host} is not a member of the cluster, so it cannot be the leader"
+                "{host} is not a member of the cluster with a vote, so it cannot be the leader"
             )))
         }
     }

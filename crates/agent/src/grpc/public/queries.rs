@@ -14,7 +14,10 @@ use super::{
     forming_status,
     routing::{Client, Streamed},
 };
-use crate::status::response::status;
+use crate::{
+    membership::local_view::local_view,
+    status::response::{status, status_of},
+};
 
 impl Dispatcher {
     /// The current status of one service, or of all.
@@ -25,6 +28,12 @@ impl Dispatcher {
         let only = api::service(incoming.message.service.as_deref())?;
         let forward = async |mut agent: Client, request| Ok(agent.status(request).await?.into_inner());
         self.route(&incoming, forward, async |membership, source| {
+            if membership.link.node().state().borrow().hosts.is_empty()
+                && !membership.link.has_replica()
+                && let Ok(fleet) = local_view(self.context(), &membership)
+            {
+                return status_of(self.context(), &membership.link, &fleet, only.as_ref(), source);
+            }
             status(self.context(), &membership.link, only.as_ref(), source)
         })
         .await

@@ -157,7 +157,11 @@ impl Dispatcher {
         let has_replica = membership.link.has_replica();
         match other {
             // A stale response is better than none, and the newest is best.
-            Some(Ok(other)) if !has_replica || is_better_than_local(&membership, &other) => return Ok(other),
+            Some(Ok(other))
+                if (!has_replica && other.revision() > 0) || is_better_than_local(&membership, &other) =>
+            {
+                return Ok(other);
+            }
             Some(Err(refused)) if !has_replica => return Err(refused),
             _ => (),
         }

@@ -3,34 +3,65 @@
 use std::{net::SocketAddr, time::Duration};
 
 use api::Stale;
+use futures_util::future::join_all;
+use model::HostId;
 use tokio::time::timeout;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::{host_of, membership::handle::Membership};
+use crate::{
+    host_of,
+    membership::{
+        handle::Membership,
+        recovery::survey::{self, SurveyResponse},
+    },
+};
 
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Finds the voters that do not respond.
+/// Finds the voters that do not respond, or that have lost their log.
 pub(crate) async fn stale(membership: &Membership) -> Stale {
-    let raft = membership.link.node().status().borrow().clone();
-    let others = raft.voters.iter().filter(|(_, address)| **address != membership.link.me());
-    let checks: Vec<_> = others
-        .filter_map(|(node, address)| Some((host_of(node.as_str())?, *address)))
-        .map(|(host, address)| {
-            let check = responds(membership, address);
-            tokio::spawn(async move { (!check.await).then(|| host.to_string()) })
-        })
-        .collect();
-    let mut missing = Vec::new();
-    for task in checks {
-        missing.extend(task.await.ok().flatten());
-    }
+    let checks = voters(membership).await.into_iter().map(|(host, address)| async move {
+        is_missing(membership, address).await.then(|| host.to_string())
+    });
+    let missing: Vec<String> = join_all(checks).await.into_iter().flatten().collect();
     let reason = if missing.is_empty() {
         "no leader is known; an election may be in progress".to_owned()
     } else {
         format!("no leader answers; no answer from {}", missing.join(", "))
     };
     Stale { reason, missing }
+}
+
+/// The other voters. A host without a replica knows only their addresses, and takes the names from the inventory.
+async fn voters(membership: &Membership) -> Vec<(HostId, SocketAddr)> {
+    let link = &membership.link;
+    let raft = link.node().status().borrow().clone();
+    let mut voters: Vec<_> =
+        raft.voters.iter().filter_map(|(node, address)| Some((host_of(node.as_str())?, *address))).collect();
+    if voters.is_empty()
+        && let Ok(Ok(listed)) = timeout(HEALTH_CHECK_TIMEOUT, membership.context.inventory.list()).await
+    {
+        let members = link.peers().members();
+        voters.extend(
+            listed.into_iter().filter(|it| members.contains(&it.address)).map(|it| (it.host, it.address)),
+        );
+    }
+    voters.retain(|(_, address)| *address != link.me());
+    voters
+}
+
+async fn is_missing(membership: &Membership, address: SocketAddr) -> bool {
+    if !responds(membership, address).await {
+        return true;
+    }
+    let link = &membership.link;
+    let asked = survey::ask_one(&membership.context, link.cluster(), address, link.connections().to(address));
+    let Ok(Some(SurveyResponse::Holds { holds, .. })) = timeout(HEALTH_CHECK_TIMEOUT, asked).await else {
+        return false;
+    };
+    // After `reset-cluster`, the host answers as another node.
+    let raft = link.node().status().borrow().clone();
+    !raft.voters.is_empty() && raft.voters.keys().all(|node| node.as_str() != holds.node)
 }
 
 /// Whether an agent responds. Connecting is not enough, because the kernel also accepts connections for a frozen agent.

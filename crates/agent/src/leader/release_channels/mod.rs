@@ -64,7 +64,9 @@ pub(super) async fn run(
             }
             let has_tls = context.configuration.settings().transport.tls.is_some();
             if has_tls
-                && url.as_ref().is_some_and(|url| is_untrusted(&fleet, service, url, &link.member_hosts()))
+                && url.as_ref().is_some_and(|url| {
+                    is_untrusted(&fleet, service, url, &Vec::from_iter(link.voter_hosts()))
+                })
             {
                 untrusted.insert(service.clone());
                 continue;
@@ -125,12 +127,13 @@ pub(super) async fn run(
 async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize) {
     let is_ready = |fleet: &Arc<Fleet>| {
         let rolled_out = fleet.services.values().any(|service| !service.rollouts.is_empty());
-        rolled_out || expected <= fleet.present().count()
+        // A host declares no services while it waits for their adoption.
+        rolled_out || fleet.present().filter(|(_, host)| !host.services.is_empty()).count() >= expected
     };
     let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
 }
 
-/// Whether `url` must be ignored because only one non-member declares it. Such a host must not choose the release of
+/// Whether `url` must be ignored because only one non-voter declares it. Such a host must not choose the release of
 /// other hosts, or make the leader read its local files and ports.
 fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
     let mut hosts =
@@ -181,6 +184,7 @@ mod tests {
                 obeyed: None,
                 migrated: BTreeMap::new(),
                 migrated_before: BTreeMap::new(),
+                holdings: BTreeMap::new(),
                 system: None,
             });
             let command = Command { proposer: "p".into(), sequence: number, at: WallTime(0), act };

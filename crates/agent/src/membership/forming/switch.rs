@@ -36,7 +36,11 @@ impl Driver {
         successor: Successor,
     ) -> Result<(bool, Next), FormingError> {
         let Successor { succession, members } = successor.clone();
-        let Some(current) = self.former.record().succession() else { return Ok((false, Next::Continue)) };
+        // A host that is joining has no record of the cluster until it has enrolled.
+        let joining = || self.handle.get().map(|membership| membership.succession());
+        let Some(current) = self.former.record().succession().or_else(joining) else {
+            return Ok((false, Next::Continue));
+        };
         match succession.lineage(&current) {
             Lineage::Same => Ok((true, Next::Continue)),
             Lineage::Successor => {

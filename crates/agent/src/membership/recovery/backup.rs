@@ -56,6 +56,27 @@ pub(crate) struct Backup {
     pub(crate) fleet: Fleet,
 }
 
+impl Backup {
+    /// A backup without any state, at a fleet level that adopts services.
+    pub(crate) fn empty(name: &str, cluster: ClusterId, taken_by: HostId) -> Self {
+        let about = About {
+            format: FORMAT,
+            name: name.to_owned(),
+            cluster,
+            revision: Revision::default(),
+            taken_at: WallTime(0),
+            taken_by,
+            voters: Vec::new(),
+            stale: None,
+            state_bytes: 0,
+            state_checksum: String::new(),
+        };
+        let mut fleet = Fleet::default();
+        fleet.level = model::fleet::LEVEL_5;
+        Self { about, fleet }
+    }
+}
+
 /// The last line.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

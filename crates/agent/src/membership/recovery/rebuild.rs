@@ -5,7 +5,7 @@ use std::path::Path;
 
 use model::fleet::{Banned, Operator};
 use model::{
-    ClusterId, Incarnation, Revision,
+    ClusterId, Fence, Incarnation, Revision,
     fleet::{Fleet, Predecessor, RebuildParams},
     forming::{Record, Succession},
     host::Ledger,
@@ -28,7 +28,7 @@ pub(crate) fn found(
     founding: RecoveryRequest,
 ) -> Result<Recovered, RecoveryError> {
     founding.check(record)?;
-    let RecoveryRequest { from, backup, gives_way, closes: _, mut gone, by } = founding;
+    let RecoveryRequest { from, backup, gives_way, closes: _, replaced, mut gone, by } = founding;
     let (settings, state) = (&context.settings, &context.state);
     let host = settings.agent.host.clone();
     let own_state = state.state().simple().to_string();
@@ -49,10 +49,14 @@ pub(crate) fn found(
         }
         None => salvage(&state.raft(&from, !record.predecessors.is_empty()), &node, &from)?,
     };
-    // With a different state directory, this host is not the one that the old cluster knew by this name.
-    if fleet.hosts.get(&host).is_some_and(|known| known.state != own_state) {
-        gone.insert(host.clone());
+    // With a different state directory, a host is not the one that the old cluster knew by its name.
+    let replaced = replaced.unwrap_or_default();
+    for (host, state) in replaced.present().map(|(host, it)| (host, &it.state)).chain([(&host, &own_state)]) {
+        if fleet.hosts.get(host).is_some_and(|known| known.state != *state) {
+            gone.insert(host.clone());
+        }
     }
+    let taken = Fence { incarnation: fleet.incarnation, revision: last };
     let known = fleet.predecessors.iter().map(|known| known.cluster.clone());
     let predecessors = deduplicate(
         known.chain(record.predecessors.iter().cloned()).chain([from.clone()]).chain(gives_way.clone()),
@@ -63,7 +67,7 @@ pub(crate) fn found(
     let ledgers: Vec<Ledger> = settings.services.keys().map(load).collect::<Result<_, _>>()?;
     let system = host::system::load_ledger(state.path())?.fence().map(|fence| fence.incarnation);
     let obeyed = ledgers.iter().filter_map(Ledger::obeyed).chain(system).max().unwrap_or_default();
-    let newest = obeyed.max(fleet.incarnation);
+    let newest = obeyed.max(fleet.incarnation).max(replaced.incarnation);
     let newest = if newest.counter() < lives.counter() { lives } else { newest };
     let nonce = Uuid::new_v4();
     let predecessor = |cluster| Predecessor { cluster, last, host: host.clone(), by: by.clone() };
@@ -74,6 +78,7 @@ pub(crate) fn found(
         gone,
         at: clock::wall(),
     });
+    fleet.keep_adopted(&replaced, taken);
     // If a cluster formed from empty disks is superseded, its hosts must learn of the new one too.
     fleet.predecessors.extend(gives_way.map(predecessor));
 

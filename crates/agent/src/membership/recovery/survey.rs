@@ -1,12 +1,12 @@
 //! Asks agents how much of a cluster's log they have.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::v1::{HeldVoter, HoldsRequest, HoldsResponse, VoterSet, agent_client::AgentClient};
 use futures_util::{StreamExt as _, stream};
 use model::ClusterId;
 use raft::Role;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 
 use crate::{
@@ -19,6 +19,9 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(1200);
 const MAX_CONCURRENT_CALLS: usize = 64;
 /// Maximum number of agents that a starting agent asks whether its cluster was recovered.
 const MAX_PEERS_AT_START: usize = 16;
+/// How long a restarted voter waits for its only peer before it goes on alone.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const PEER_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// An agent's answer to the survey.
 #[derive(Debug, Clone)]
@@ -49,7 +52,7 @@ pub(crate) async fn ask(
 }
 
 /// Asks one agent without acting on the answer.
-pub(super) async fn ask_one(
+pub(crate) async fn ask_one(
     context: &Context,
     cluster: &ClusterId,
     address: SocketAddr,
@@ -71,6 +74,23 @@ pub(crate) async fn at_start(context: &Context, cluster: &ClusterId) {
     let me = context.settings.agent.advertise;
     let others = context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
     ask(context, cluster, others.collect()).await;
+}
+
+/// Asks the other members whether the cluster was replaced. If so, waits for the switch, which restarts the agent.
+pub(crate) async fn wait_if_replaced(context: Arc<Context>, cluster: ClusterId) {
+    let mut others = context.peers.members();
+    others.remove(&context.settings.agent.advertise);
+    let deadline = Instant::now() + PEER_TIMEOUT;
+    let mut is_replaced = false;
+    while is_replaced || Instant::now() < deadline {
+        match ask(&context, &cluster, others.clone()).await.first() {
+            Some(SurveyResponse::Holds { .. }) => return,
+            Some(SurveyResponse::Succeeded(_)) => is_replaced = true,
+            None => (),
+        }
+        sleep(PEER_RETRY_PAUSE).await;
+    }
+    tracing::info!("the other host does not answer; assuming that it has not replaced this cluster");
 }
 
 /// This agent's own answer to the survey.

@@ -1,8 +1,12 @@
 //! The request, result and errors of a cluster recovery.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
-use model::{ClusterId, HostId, Revision, fleet::Operator, forming::Record};
+use model::{
+    ClusterId, HostId, Revision,
+    fleet::{Fleet, Operator},
+    forming::Record,
+};
 use raft::OpenError;
 
 use super::backup::Backup;
@@ -20,6 +24,8 @@ pub(crate) struct RecoveryRequest {
     pub(crate) gives_way: Option<ClusterId>,
     /// Whether the superseded cluster must be closed first. If not, it is lost too.
     pub(crate) closes: bool,
+    /// The state of the superseded cluster, unless it is lost.
+    pub(crate) replaced: Option<Arc<Fleet>>,
     /// Hosts whose disks are gone.
     pub(crate) gone: BTreeSet<HostId>,
     /// The operator and the reason.
@@ -113,6 +119,7 @@ mod tests {
             backup: None,
             gives_way: gives_way.map(|cluster| cluster.parse().unwrap()),
             closes: gives_way.is_some(),
+            replaced: None,
             gone: BTreeSet::new(),
             by: Operator::default(),
         };

@@ -62,12 +62,13 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, Failure> {
-    let Recover { lost, from, dry_run, confirmation } = args;
+    let Recover { lost, from, adopt, dry_run, confirmation } = args;
     let backup = from.as_deref().map(read).transpose()?;
     let request = |dry_run| ClusterRecoverRequest {
         lost: lost.iter().map(ToString::to_string).collect(),
         by: Some(confirmation.operator().into()),
         dry_run,
+        adopt,
         ..ClusterRecoverRequest::default()
     };
     let preview = context.client.recover(request(true), backup.as_deref()).await?;
@@ -91,7 +92,9 @@ pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, 
 }
 
 fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
-    let own = if preview.taken_at_ms.is_some() {
+    let own = if !preview.replaces.is_empty() {
+        "changes since the backup are lost, except for adopted releases and secrets, and a migration may run twice"
+    } else if preview.taken_at_ms.is_some() {
         "hosts that run a release newer than the backup are rolled back, changes since the backup may be \
          lost, and a migration may run twice"
     } else {
@@ -99,7 +102,7 @@ fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
     };
     format!(
         "{own}. If a majority of the old cluster is still running, it acts on its own until it reaches \
-         the new one, then discards its changes: stop the agents on {names} if you can"
+         the new one, then discards its changes: power off {names} first, or stop the agents there"
     )
 }
 

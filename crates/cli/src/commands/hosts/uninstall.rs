@@ -31,7 +31,7 @@ use crate::{
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, Failure> {
-    let otherwise = "otherwise stop the services, and remove the package from each host";
+    let otherwise = "this command cannot uninstall a fleet that was installed by hand";
     let mut session = session::existing(context, &args.ssh, otherwise).await?;
     context.client = session.client.clone();
     let Plan { targets, is_whole_fleet, unreached, effects } =
@@ -164,7 +164,10 @@ async fn leave_cluster(
 fn keeps_majority(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(), String> {
     let remaining =
         cluster.voters.iter().filter(|it| it.host != leaving.as_str() && !cluster.silent.contains(&it.host));
-    if cluster.voters.len() < 2 * remaining.count() && cluster.learners.is_empty() {
+    // A sole voter has a permanent learner. Any other learner is about to change the voters.
+    let is_settled =
+        cluster.learners.is_empty() || (cluster.voters.len() == 1 && cluster.learners.len() == 1);
+    if cluster.voters.len() < 2 * remaining.count() && is_settled {
         Ok(())
     } else {
         Err(format!("the voters would have no majority without {leaving}"))

@@ -121,6 +121,7 @@ impl World {
             obeyed: None,
             migrated: BTreeMap::new(),
             migrated_before: BTreeMap::new(),
+            holdings: BTreeMap::new(),
             system: Some(declaration),
         };
         self.propose(host, Act::Enrol(enrolment), move |world, is_accepted| {

@@ -233,6 +233,7 @@ impl World {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            holdings: Default::default(),
             system: None,
         };
         if let Some(agent) = &mut self.hosts[host].agent {

@@ -8,15 +8,21 @@ use std::{
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, MigrationGrant, Purpose, Service,
+        Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, LEVEL_5, MigrationGrant, Purpose, Service,
         ServiceAssignment, TaskStep, slots::overlap::OVERLAP_LEVEL,
     },
 };
 
 /// The completed releases that always count as in use: the current one and the target of `rollback`.
 fn completed_in_use(service: &Service) -> impl Iterator<Item = &Release> {
-    let previous = rollback_targets(service).rev().skip(1).find(|release| !service.is_rejected(&release.id));
-    service.last_completed().into_iter().chain(previous)
+    service.last_completed().into_iter().chain(service.previous_in_use())
+}
+
+impl Service {
+    /// The earlier release that hosts keep for a rollback.
+    pub(in crate::fleet) fn previous_in_use(&self) -> Option<&Release> {
+        rollback_targets(self).rev().skip(1).find(|release| !self.is_rejected(&release.id))
+    }
 }
 
 /// The possible targets of `rollback`, oldest first.
@@ -51,7 +57,10 @@ impl Fleet {
             let secrets = &self.services.get(name)?.secrets;
             (!crate::is_default(secrets)).then(|| (name.clone(), secrets.assigned(host, here)))
         });
+        let summary =
+            |name: &ServiceName| Some((name.clone(), self.services.get(name)?.summary(self.incarnation)));
         Assignment {
+            summaries: record.services.keys().filter(|_| self.level >= LEVEL_5).filter_map(summary).collect(),
             secrets: secrets.collect(),
             floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
@@ -83,6 +92,7 @@ impl Fleet {
                     && now.secrets == then.secrets
                     && now.wanted() == then.wanted()
                     && queued_upload(now) == queued_upload(then)
+                    && now.summary(self.incarnation) == then.summary(before.incarnation)
             });
         let mut hosts = BTreeSet::new();
         for name in self.services.keys() {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
-    fleet::{Availability, Operator, Order, Overlap, PhaseKind, Task},
+    fleet::{Availability, Operator, Order, Overlap, PhaseKind, Summary, Task},
     secrets,
     signature::Signature,
     system::SystemAssignment,
@@ -50,6 +50,9 @@ pub struct Assignment {
     /// The secrets of the services that have any, or have grants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<ServiceName, secrets::Assigned>,
+    /// The state that the host saves in case the log is lost, from fleet level 5 on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub summaries: BTreeMap<ServiceName, Summary>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }

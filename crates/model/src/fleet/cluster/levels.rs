@@ -25,7 +25,7 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
 /// push waits for a change of secrets, a rollback can apply staged secrets or be urgent, `after_canary`,
-/// `beside_fallback`, first policies, and the changes that name this constant.
+/// `beside_fallback`, first policies, adoption, and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.

@@ -1,5 +1,7 @@
 //! Changes to the cluster as a whole: upgrades and disaster recovery.
 
+pub(super) mod adoption;
+pub(super) mod checkpoint;
 pub(super) mod levels;
 pub(super) mod mock_upgrade;
 pub(super) mod recovery;

@@ -4,8 +4,12 @@
 //! requests are refused once the cluster is marked for replacement.
 
 use crate::{
-    ClusterId,
-    fleet::{Fleet, Operator, Refusal, Rejection, Reply},
+    ClusterId, Fence,
+    fleet::{
+        Adoption, Fleet, MigrationState, Operator, Refusal, Rejection, Reply, Secrets, Service,
+        context::{EventWriter, ServiceContext},
+    },
+    time::WallTime,
 };
 
 impl Fleet {
@@ -24,8 +28,85 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
+    /// Completes a restored backup with what the cluster that it replaces has adopted. `taken` is the backup's position.
+    /// Otherwise the hosts would return to the backup's releases, and delete the secrets that it lacks.
+    pub fn keep_adopted(&mut self, replaced: &Self, taken: Fence) {
+        if !replaced.has_adopted {
+            return;
+        }
+        for (host, record) in replaced.present() {
+            if self.hosts.get(host).is_none_or(|known| known.departed.is_some()) {
+                self.hosts.insert(host.clone(), record.clone().into());
+            }
+        }
+        let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
+        for (name, adopted) in &replaced.services {
+            self.services.entry(name.clone()).or_default().mixed |= adopted.mixed;
+            let Some(adoption) = &adopted.adoption else { continue };
+            let Ok(mut context) = self.context(name, &mut writer) else { continue };
+            let is_newer = adoption.checkpoint.position() > taken;
+            if is_newer {
+                context.catch_up_to(adopted, adoption);
+            }
+            context.service.secrets.granted.extend(adopted.secrets.granted.iter().cloned());
+            if is_newer || adopted.secrets.current >= context.service.secrets.current {
+                context.keep_secrets(&adopted.secrets);
+            }
+        }
+    }
+
     /// Fails if this cluster is marked for replacement, because anything it accepts would be lost.
     pub(in crate::fleet) fn check_not_replaced(&self) -> Result<(), Refusal> {
         self.gives_way.as_ref().map_or(Ok(()), |to| Err(Refusal::GivesWay { to: to.clone() }))
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Moves a restored service to the newer state that its hosts had.
+    fn catch_up_to(&mut self, adopted: &Service, adoption: &Adoption) {
+        let service = &mut *self.service;
+        service.completed.retain(|known| adopted.completed.iter().all(|release| release.id != known.id));
+        service.completed.extend(adopted.completed.iter().cloned());
+        for release in &adopted.completed {
+            service.quarantine.remove(&release.id);
+            service.retreats.remove(&release.id);
+        }
+        service.mixed = adopted.mixed;
+        service.stopped.clone_from(&adopted.stopped);
+        if !adoption.checkpoint.is_partial {
+            service.policy = adopted.policy.clone();
+            service.ahead.clone_from(&adopted.ahead);
+            service.channels.clone_from(&adopted.channels);
+            service.channels.values_mut().for_each(|channel| channel.at = self.writer.revision);
+        }
+        for (release, known) in &adopted.migrations {
+            let is_unknown = known.states().all(|(_, state)| matches!(state, MigrationState::Unknown { .. }));
+            let restored = service.migrations.get(release);
+            let is_same = restored.is_some_and(|it| it.fleet == known.fleet && it.hosts == known.hosts);
+            if restored.is_none() || known.undone || !(is_unknown || is_same) {
+                service.migrations.insert(release.clone(), known.clone());
+            }
+        }
+        for partner in &adopted.database.partners {
+            let _ = self.share_with(partner);
+        }
+        if adopted.database.floor.generation > self.service.database.floor.generation {
+            self.set_floor(&adopted.database.floor);
+        }
+        self.record_contracted(adopted.database.contracted);
+        if let Some(contract) = &adopted.contract {
+            self.presume_applied(&contract.release);
+        }
+    }
+
+    fn keep_secrets(&mut self, adopted: &Secrets) {
+        let secrets = &mut self.service.secrets;
+        secrets.add_versions(&adopted.versions);
+        secrets.staged.clone_from(&adopted.staged);
+        secrets.forgotten = adopted.forgotten;
+        self.adopt_secrets(adopted.current);
+        for rollout in [self.service.active, self.service.next].into_iter().flatten() {
+            self.update_secrets(rollout);
+        }
     }
 }

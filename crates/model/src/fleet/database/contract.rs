@@ -155,7 +155,7 @@ impl ServiceContext<'_> {
         self.record_contracted(release.generation());
     }
 
-    pub(super) fn record_contracted(&mut self, generation: u32) {
+    pub(in crate::fleet) fn record_contracted(&mut self, generation: u32) {
         self.update_database(|database| {
             database.contracted = database.contracted.max(generation);
             database.history.unfinished.contracts.retain(|due| generation < due.generation);

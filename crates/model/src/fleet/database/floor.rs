@@ -62,7 +62,7 @@ impl ServiceContext<'_> {
         });
     }
 
-    pub(super) fn set_floor(&mut self, floor: &Floor) {
+    pub(in crate::fleet) fn set_floor(&mut self, floor: &Floor) {
         self.for_sharing(|context| {
             if context.service.database.floor == *floor {
                 return;

@@ -126,8 +126,8 @@ impl Restore {
 impl Service {
     fn sharing_names(&self) -> Vec<ServiceName> {
         let partners = &self.database.partners;
-        let own =
-            self.rollouts.values().next().filter(|_| !partners.is_empty()).map(|rollout| &rollout.service);
+        let own = self.rollouts.values().next().map(|rollout| &rollout.service);
+        let own = own.or_else(|| self.adoption.as_ref()?.service.as_ref()).filter(|_| !partners.is_empty());
         partners.iter().chain(own).cloned().collect()
     }
 
@@ -141,12 +141,20 @@ impl Service {
             it.outcome() == Some(&Outcome::Completed)
                 && it.target.as_ref().is_some_and(|to| to.id == release.id)
         };
-        let since = self.rollouts.values().rfind(has_completed).map_or(u64::MAX, |rollout| rollout.id.0);
+        let since = self.rollouts.values().rfind(has_completed).map(|rollout| rollout.id.0);
+        // While the history is complete, only an adopted release has completed without a rollout.
+        let adopted_at = self.completed.iter().position(|it| it.id == release.id);
+        let adopted_at = adopted_at.filter(|_| self.rollouts.len() < crate::fleet::ROLLOUTS_KEPT);
+        let is_later = |id: &ReleaseId, ended: u64| match (since, adopted_at) {
+            (Some(since), _) => ended > since,
+            (None, Some(at)) => ended > 0 || self.completed[at..].iter().any(|it| it.id == *id),
+            (None, None) => false,
+        };
         let later = self.migrations.iter().filter(|(id, known)| {
             backup.is_none()
                 && known.fleet != MigrationState::Never
                 && **id != release.id
-                && since < known.ended.0
+                && is_later(id, known.ended.0)
                 && known.generation <= generation
         });
         let undo = later.map(|(id, _)| id.clone()).collect();

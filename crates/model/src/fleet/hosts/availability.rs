@@ -59,6 +59,7 @@ impl ServiceContext<'_> {
         here.current = release.cloned();
         // Until a release has completed, a host that runs nothing does not count as lost capacity.
         here.counted &= release.is_some() || has_completed;
+        self.review_adoption();
         release.into_iter().for_each(|release| self.learn_from_running(host, release));
         release.into_iter().for_each(|release| self.learn_secrets(release));
         self.review_part(host, release);

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, LEVEL_4, LEVEL_5, PhaseKind,
-        Refusal, Reply, context::EventWriter,
+        Declaration, EventKind, Evidence, Fleet, Holdings, Host, HostService, LEVEL_3, LEVEL_4, LEVEL_5,
+        PhaseKind, Refusal, Reply, context::EventWriter,
     },
 };
 
@@ -39,6 +39,9 @@ pub struct Enrolment {
     /// The `@system` declaration. Kept out of `declares`, because agents below fleet level 3 cannot read that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Declaration>,
+    /// The services that the host has from another cluster. Ignored below fleet level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub holdings: BTreeMap<ServiceName, Holdings>,
 }
 
 impl Enrolment {
@@ -130,6 +133,9 @@ impl Fleet {
         }
         for service in self.services.values_mut() {
             service.changed = writer.revision;
+        }
+        if self.level >= LEVEL_5 && !enrolment.holdings.is_empty() {
+            self.adopt(host, &enrolment.holdings, *obeyed, writer);
         }
         let before = migrated_before.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
         for (name, (fence, release)) in before.chain(migrated) {

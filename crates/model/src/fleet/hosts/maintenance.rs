@@ -192,7 +192,7 @@ impl ServiceContext<'_> {
     }
 
     /// Starts a stopped service, except on drained hosts.
-    fn start(&mut self, by: &Operator) {
+    pub(in crate::fleet) fn start(&mut self, by: &Operator) {
         self.service.is_restored = false;
         if self.service.stopped.take().is_some() {
             self.emit(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });

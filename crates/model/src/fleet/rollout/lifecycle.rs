@@ -26,6 +26,7 @@ impl ServiceContext<'_> {
         phase: RolloutPhase,
     ) -> RolloutId {
         let id = self.new_rollout_id();
+        self.service.adoption = None;
         let target = target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
         let rollout = Rollout {
             id,

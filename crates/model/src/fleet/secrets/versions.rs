@@ -21,6 +21,25 @@ impl Secrets {
         entries
     }
 
+    /// Adds the versions of another cluster.
+    pub(in crate::fleet) fn add_versions(&mut self, versions: &[Arc<Version>]) {
+        for version in versions {
+            if self.versions.iter().all(|known| known.id != version.id) {
+                self.versions.push(version.clone());
+                self.latest = self.latest.max(Some(version.id));
+            }
+        }
+    }
+
+    /// Turns the current secrets into staged changes, to make room for adopted ones.
+    pub(in crate::fleet) fn stage_current(&mut self) {
+        for (name, entry) in self.entries(self.current) {
+            self.staged.entry(name).or_insert(Some(entry));
+        }
+        self.current = None;
+        self.versions.clear();
+    }
+
     /// The version with these entries, which is created as `id` unless it exists.
     pub(super) fn version_of(&mut self, entries: Entries, id: Fence) -> Fence {
         let is_same = |known: &&Arc<Version>| known.entries == entries && self.forgotten <= Some(known.id);

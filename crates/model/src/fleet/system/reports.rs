@@ -33,6 +33,7 @@ impl ServiceContext<'_> {
                     return Err(Rejection::StaleReport.into());
                 }
                 self.record_state(host, state)?;
+                self.review_adoption();
                 self.review_part(host, state.current.as_ref());
                 Ok(())
             }

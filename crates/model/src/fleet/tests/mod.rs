@@ -1,6 +1,7 @@
 //! Tests of the fleet machine, which apply commands and check the replies.
 
 mod admissions;
+mod adoption;
 mod bans;
 mod basis;
 mod callers;
@@ -103,6 +104,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        holdings: Default::default(),
         system: None,
     }
 }

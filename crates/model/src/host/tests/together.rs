@@ -135,6 +135,7 @@ fn together(setup: Setup) -> World {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        holdings: Default::default(),
         system: None,
     };
     let reply = real.apply(Act::Enrol(enrolment));

@@ -68,6 +68,7 @@ impl Harness {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            holdings: Default::default(),
             system: None,
         };
         assert_eq!(self.apply(Act::Enrol(enrolment)), Reply::Done);

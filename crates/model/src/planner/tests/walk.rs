@@ -121,6 +121,7 @@ impl Walk {
             obeyed: None,
             migrated: Default::default(),
             migrated_before: Default::default(),
+            holdings: Default::default(),
             system: None,
         };
         assert_eq!(self.act(Act::Enrol(enrolment)), Reply::Done);

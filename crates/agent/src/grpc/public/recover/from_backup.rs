@@ -16,7 +16,6 @@ use super::{
     Recovery, active_rollouts,
     evidence::{by_host, check_lost, survey_agents},
     silent_voters::unreachable_voters,
-    unusable,
 };
 use crate::{
     context::Context,
@@ -24,7 +23,7 @@ use crate::{
     membership::{
         handle::Membership,
         recovery::{
-            backup::{self, Backup, Voter},
+            backup::{Backup, Voter},
             survey,
             types::RecoveryRequest,
         },
@@ -32,14 +31,25 @@ use crate::{
     node_id,
 };
 
+/// Plans a recovery without a log or a backup. The new cluster is empty, so it adopts what its hosts run.
+pub(super) async fn from_hosts(
+    dispatcher: &Dispatcher,
+    recovery: &Recovery,
+) -> Result<(ClusterRecoverResponse, RecoveryRequest), Status> {
+    let settings = &dispatcher.context().settings;
+    let cluster = dispatcher.membership()?.link.cluster().clone();
+    let empty = Backup::empty(settings.cluster.name.as_str(), cluster, settings.agent.host.clone());
+    let (response, request) = from_backup(dispatcher, recovery, empty).await?;
+    Ok((ClusterRecoverResponse { taken_at_ms: None, ..response }, request))
+}
+
 /// Plans a recovery from a backup, for when no voter's disk has survived.
 pub(super) async fn from_backup(
     dispatcher: &Dispatcher,
     recovery: &Recovery,
-    file: &[u8],
+    backup: Backup,
 ) -> Result<(ClusterRecoverResponse, RecoveryRequest), Status> {
     let context = dispatcher.context();
-    let backup = backup::read(file).map_err(|error| unusable(&error))?;
     let (about, ours) = (&backup.about, &context.settings.cluster.name);
     let cluster = about.cluster.clone();
     if about.name != ours.as_str() {
@@ -57,12 +67,18 @@ pub(super) async fn from_backup(
     let mut addresses: BTreeSet<SocketAddr> = context.peers.all().into_iter().collect();
     addresses.extend(about.voters.iter().map(|voter| voter.address));
     let responses = survey_agents(dispatcher, membership.as_deref(), &cluster, addresses).await?;
-    if let Some(holder) = responses.values().find(|holds| holds.holds) {
+    let is_outdated_learner = |log: &HoldsResponse| {
+        log.revision < about.revision.0 && log.voters.iter().all(|voter| voter.node != log.node)
+    };
+    if let Some(holder) = responses.values().find(|holds| holds.holds && !is_outdated_learner(holds)) {
         let text = format!(
             "cannot rebuild {cluster}: {} still has its log at revision {}, which takes precedence over any backup",
             holder.host, holder.revision
         );
-        return Err(refusal::rejected(text, Some("omit --from")));
+        return Err(refusal::rejected(
+            text,
+            Some(if recovery.backup.is_some() { "omit --from" } else { "omit --adopt" }),
+        ));
     }
     let closes = other.as_ref().is_some_and(|other| !other.is_lost);
     // An agent that is still in the lost cluster has not switched to the other one, and votes in neither.
@@ -92,7 +108,11 @@ pub(super) async fn from_backup(
     };
     let (gone, by) = (recovery.lost.clone(), recovery.by.clone());
     let gives_way = other.map(|other| other.cluster);
-    Ok((response, RecoveryRequest { from: cluster, backup: Some(backup), gives_way, closes, gone, by }))
+    let replaced = membership.filter(|_| closes).map(|it| it.link.node().state().borrow().clone());
+    Ok((
+        response,
+        RecoveryRequest { from: cluster, replaced, backup: Some(backup), gives_way, closes, gone, by },
+    ))
 }
 
 /// The backup's voters, and whether each responds with its disk intact. The flag says whether the host was that node
@@ -139,7 +159,9 @@ async fn other_cluster(
         return Ok(None);
     }
     let fleet = membership.link.node().state().borrow().clone();
-    let succeeds = membership.succession().predecessors.contains(lost);
+    // A cluster that has only adopted from its hosts knows less than a backup.
+    let has_only_adopted = membership.link.is_member() && !fleet.has_history();
+    let succeeds = membership.succession().predecessors.contains(lost) && !has_only_adopted;
     if succeeds || !survey::here(membership).holds {
         let responses = survey_agents(
             dispatcher,

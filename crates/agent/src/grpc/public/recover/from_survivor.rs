@@ -9,7 +9,7 @@ use api::{
     refusal,
     v1::{self, ClusterRecoverResponse, HoldsResponse, deployinator_client::DeployinatorClient},
 };
-use model::ClusterId;
+use model::{ClusterId, HostId};
 use tonic::Status;
 
 use super::{
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     grpc::public::{dispatch::Dispatcher, forwarded::Forwarded},
-    membership::recovery::{survey, types::RecoveryRequest},
+    membership::recovery::{backup::About, survey, types::RecoveryRequest},
 };
 
 /// The agent that should rebuild the cluster.
@@ -44,7 +44,7 @@ pub(super) async fn from_survivor(
     let best = best.max_by_key(|(_, holds)| (holds.term, holds.revision, &holds.host));
     let Some((address, best)) = best else {
         let text = format!("cannot rebuild {cluster}: no reachable agent has any of its log");
-        let next = "start the agents whose disks survived, or add --from with a backup of this cluster or of one that it was rebuilt from";
+        let next = "start the agents whose disks survived, or add --adopt: the new cluster then keeps what the hosts run. If you have a backup, restore it afterwards with --from";
         return Err(refusal::rejected(text, Some(next)));
     };
     let voters = voters(best, &responses);
@@ -70,15 +70,56 @@ pub(super) async fn from_survivor(
         ..ClusterRecoverResponse::default()
     };
     let by = recovery.by.clone();
+    // A lost voter that answers as another node was reset. It can enrol only once its old record is removed.
+    let was_reset = |host: &&HostId| {
+        let known = fleet.hosts.get(*host).and_then(|known| crate::node_id(host, &known.state).ok());
+        let mut answers = responses.values().filter(|holds| holds.host == host.as_str());
+        known.is_some_and(|known| answers.any(|holds| holds.node != known.as_str()))
+    };
     let founding = RecoveryRequest {
         from: cluster,
         backup: None,
         gives_way: None,
         closes: false,
-        gone: BTreeSet::new(),
+        replaced: None,
+        gone: recovery.lost.iter().filter(was_reset).cloned().collect(),
         by,
     };
     Ok(Survivor::Here(Box::new((response, founding))))
+}
+
+/// Plans a recovery from this learner's copy of the log, if that is at least as new as the backup. Up to release 0.4.0,
+/// a fleet of two needed a backup, and that command must keep working.
+pub(super) async fn from_learner(
+    dispatcher: &Dispatcher,
+    recovery: &Recovery,
+    backup: &About,
+) -> Result<Option<(ClusterRecoverResponse, RecoveryRequest)>, Status> {
+    let Some(membership) = dispatcher.backend().handle.get() else { return Ok(None) };
+    let log = survey::here(&membership);
+    let voters = membership.link.voter_hosts();
+    let is_newer = if *membership.link.cluster() == backup.cluster {
+        log.revision >= backup.revision.0
+    } else {
+        membership.succession().predecessors.contains(&backup.cluster)
+            && membership.link.node().state().borrow().has_history()
+    };
+    if !log.holds || !is_newer || voters.contains(membership.link.host()) {
+        return Ok(None);
+    }
+    let lost: BTreeSet<HostId> = recovery.lost.intersection(&voters).cloned().collect();
+    let without_backup = Recovery {
+        lost: lost.clone(),
+        by: recovery.by.clone(),
+        dry_run: recovery.dry_run,
+        backup: None,
+        first: recovery.first.clone(),
+    };
+    let Survivor::Here(plan) = from_survivor(dispatcher, &without_backup, Forwarded::Not).await? else {
+        return Ok(None);
+    };
+    let (response, request) = *plan;
+    Ok(Some((response, RecoveryRequest { gone: lost, ..request })))
 }
 
 /// The voting hosts, and whether each responds with its disk intact.

@@ -20,8 +20,8 @@ use tokio::sync::oneshot;
 use tonic::{Status, Streaming};
 
 use self::{
-    from_backup::from_backup,
-    from_survivor::{Survivor, forward_to, from_survivor},
+    from_backup::{from_backup, from_hosts},
+    from_survivor::{Survivor, forward_to, from_learner, from_survivor},
 };
 use super::dispatch::{self, Dispatcher};
 use crate::membership::{
@@ -56,7 +56,14 @@ pub(crate) async fn recover(
     incoming.audit.announce();
     let recovery = read(incoming).await?;
     let (response, founding) = match &recovery.backup {
-        Some(file) => from_backup(dispatcher, &recovery, file).await?,
+        Some(file) => {
+            let backup = backup::read(file).map_err(|error| unusable(&error))?;
+            match from_learner(dispatcher, &recovery, &backup.about).await? {
+                Some(plan) => plan,
+                None => from_backup(dispatcher, &recovery, backup).await?,
+            }
+        }
+        None if recovery.first.0.adopt => from_hosts(dispatcher, &recovery).await?,
         None => match from_survivor(dispatcher, &recovery, forwarded).await? {
             Survivor::Here(here) => *here,
             Survivor::At(address) => return forward_to(dispatcher, &recovery, address).await,
@@ -103,7 +110,7 @@ async fn read(
         .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
     // Agents never forward a backup, and a signature would not cover the file.
     incoming.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
-    let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup } = first.clone();
+    let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup, adopt: _ } = first.clone();
     let by = incoming.by(api::parse_operator(by)?)?;
     let parse_host =
         |host: &String| host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None));

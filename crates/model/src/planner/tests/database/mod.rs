@@ -107,6 +107,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
         obeyed: None,
         migrated: Default::default(),
         migrated_before: Default::default(),
+        holdings: Default::default(),
         system: None,
     }
 }

@@ -1,0 +1,36 @@
+//! The state of this host alone, for `status` and `logs` while no agent has the cluster's state.
+
+use host::{clock, state_file::FileError};
+use model::{
+    Revision,
+    fleet::{Act, Command, Enrolment, Fleet, supported_level},
+};
+use std::sync::Arc;
+
+use super::{checkpoints, enrolment::enrolment, handle::Membership};
+use crate::{context::Context, services};
+
+/// The fleet that a new cluster would adopt from this host. Its revision is 0, so any replica is preferred to it.
+pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<Fleet, FileError> {
+    let running = membership.services.borrow().clone();
+    let own = enrolment(context, services::declarations(context, &running), None)?;
+    let act = Act::Enrol(Enrolment { holdings: checkpoints::holdings(context)?, system: None, ..own });
+    let mut fleet = Fleet::default();
+    fleet.level = supported_level();
+    fleet.apply(
+        Revision::default(),
+        &Command { proposer: String::new(), sequence: 0, at: clock::wall(), act },
+    );
+    fleet.level = 0;
+    for service in fleet.services.values_mut() {
+        service.adoption = None;
+        service.migrations.clear();
+        service.contract = None;
+    }
+    for (name, here) in fleet.hosts.values_mut().flat_map(|host| &mut Arc::make_mut(host).services) {
+        if let Some(seen) = running.get(name).and_then(|service| service.exit.seen.borrow().clone()) {
+            here.availability = seen.availability;
+        }
+    }
+    Ok(fleet)
+}

@@ -1,0 +1,52 @@
+//! The notices of a cluster that has adopted services after the loss of its log.
+
+use std::collections::BTreeSet;
+
+use api::v1::Notice;
+use model::{
+    ServiceName,
+    fleet::{Fleet, MigrationState},
+    secrets::list,
+};
+
+/// A service is listed until its first rollout.
+pub(super) fn notices(fleet: &Fleet) -> Vec<Notice> {
+    let adopted = || fleet.services.iter().filter(|(_, service)| service.adoption.is_some());
+    let names: Vec<&ServiceName> = adopted().map(|(name, _)| name).collect();
+    let notice = |services: &[&ServiceName], text| {
+        let hosts = services.iter().flat_map(|name| fleet.declaring(name));
+        let hosts: BTreeSet<String> = hosts.map(|(host, _)| host.to_string()).collect();
+        Notice { hosts: hosts.into_iter().collect(), text }
+    };
+    let mut text = format!(
+        "the cluster's log was lost, and {} continued from the hosts' disks. Gone are the history, quarantines, bans, \
+         freezes, approvals of gates, exclusions, signatures, the list of database backups, and grants of secrets to \
+         future hosts",
+        list(&names)
+    );
+    if !fleet.has_history() {
+        text.push_str(
+            ". If you have a cluster backup, restore it before the next rollout: \
+             `deployinator cluster recover --from FILE --lost HOST --reason WHY --dry-run`",
+        );
+    }
+    let mut notices = vec![notice(&names, text)];
+    for (name, service) in adopted() {
+        let mut add = |text| notices.push(notice(&[name], text));
+        if service.adoption.as_ref().is_some_and(|adoption| adoption.checkpoint.is_partial) {
+            add(format!(
+                "the gates, alarms and rollback target of {name} are gone too. Check its policy: \
+                 `deployinator policy show --service {name}`"
+            ));
+        }
+        let mut states = service.migrations.values().flat_map(|known| known.states());
+        if states.any(|(_, state)| matches!(state, MigrationState::Unknown { .. })) {
+            add(format!(
+                "some migrations of {name} have an unknown result, and do not run again until you decide: \
+                 `deployinator migration show --service {name}`"
+            ));
+        }
+    }
+    notices.retain(|notice| !notice.hosts.is_empty());
+    notices
+}

@@ -1,0 +1,175 @@
+//! The part of a service's state that each of its hosts saves, so that a new cluster can adopt it if the log is lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, Incarnation, Policy, Release, ReleaseId, Revision, ServiceName,
+    fleet::{Assignment, ChannelState, Edits, Floor, MigrationState, Service},
+    host::{Ledger, Phase},
+    secrets::{BatchId, Version},
+    system,
+};
+
+/// The facts about a service that a host cannot derive from its ledger.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    pub incarnation: Incarnation,
+    pub policy: Policy,
+    /// The rollback target, if any, and the last completed release.
+    pub completed: Vec<Release>,
+    /// The targets of open rollouts.
+    pub targets: Vec<Release>,
+    /// The first of those rollouts is paused or halted.
+    pub is_stalled: bool,
+    pub floor: Floor,
+    pub contracted: u32,
+    pub partners: Vec<ServiceName>,
+    /// The releases whose migration a database restore has undone.
+    pub undone: BTreeSet<ReleaseId>,
+    pub ahead: BTreeSet<ReleaseId>,
+    pub secrets: Option<Fence>,
+    pub staged_secrets: Edits,
+    pub channels: BTreeMap<String, ChannelState>,
+    pub is_stopped: bool,
+}
+
+/// A summary as a host saves it.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Checkpoint {
+    pub revision: Revision,
+    pub summary: Summary,
+    /// The names of the secrets. Their values stay on the hosts.
+    pub versions: Vec<Arc<Version>>,
+    /// An operator has drained this host.
+    pub is_drained: bool,
+    /// It was derived from a ledger, because an older agent saved none.
+    pub is_partial: bool,
+}
+
+/// Everything that a host has of one service from an earlier cluster.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Holdings {
+    pub checkpoint: Checkpoint,
+    pub running: Option<Release>,
+    /// The releases that the host was allowed to start, which proves their migrations (P3).
+    pub started: BTreeSet<ReleaseId>,
+    /// The host's migration grants.
+    pub migrations: Vec<(Fence, Release)>,
+    pub is_parked: bool,
+    /// The batches of secrets of which the host has values.
+    pub batches: BTreeSet<BatchId>,
+}
+
+impl Service {
+    pub(in crate::fleet) fn summary(&self, incarnation: Incarnation) -> Summary {
+        let open = self.active().into_iter().chain(self.next());
+        let undone = self
+            .migrations
+            .iter()
+            .filter(|(_, known)| known.undone && known.fleet != MigrationState::Succeeded);
+        Summary {
+            incarnation,
+            policy: self.policy.clone(),
+            completed: self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect(),
+            targets: open.filter_map(|rollout| rollout.target.clone()).collect(),
+            is_stalled: self.active().is_some_and(|active| active.paused.is_some() || active.is_halted()),
+            floor: self.database.floor.clone(),
+            contracted: self.database.contracted,
+            partners: self.database.partners.clone(),
+            undone: undone.map(|(release, _)| release.clone()).collect(),
+            ahead: self.ahead.clone(),
+            secrets: self.secrets.current,
+            staged_secrets: self.secrets.staged.clone(),
+            channels: self.channels.clone(),
+            is_stopped: self.stopped.is_some(),
+        }
+    }
+}
+
+impl Assignment {
+    /// The checkpoint of each service. There are none below fleet level 5.
+    pub fn checkpoints(&self) -> impl Iterator<Item = (&ServiceName, Checkpoint)> {
+        self.summaries.iter().map(|(name, summary)| {
+            let versions = self.secrets.get(name).map(|secrets| secrets.versions.clone()).unwrap_or_default();
+            let is_drained = self.services.get(name).is_some_and(|assigned| assigned.parked_by.is_some());
+            (
+                name,
+                Checkpoint {
+                    revision: self.revision,
+                    summary: summary.clone(),
+                    versions,
+                    is_drained,
+                    is_partial: false,
+                },
+            )
+        })
+    }
+}
+
+impl Checkpoint {
+    /// The checkpoint's place in the history of all clusters.
+    #[must_use]
+    pub fn position(&self) -> Fence {
+        Fence { incarnation: self.summary.incarnation, revision: self.revision }
+    }
+
+    /// Whether this checkpoint is newer than `saved`, and differs from it.
+    #[must_use]
+    pub fn replaces(&self, saved: &Self) -> bool {
+        self.position() > saved.position() && Self { revision: saved.revision, ..self.clone() } != *saved
+    }
+
+    fn partial(fence: Option<Fence>, running: Option<&Release>, policy: Policy) -> Self {
+        let summary = Summary {
+            incarnation: fence.map(|fence| fence.incarnation).unwrap_or_default(),
+            partners: policy.schema_of.iter().cloned().collect(),
+            policy,
+            completed: running.into_iter().cloned().collect(),
+            secrets: running.and_then(|release| release.secrets),
+            ..Summary::default()
+        };
+        let revision = fence.map(|fence| fence.revision).unwrap_or_default();
+        Self { revision, summary, is_partial: true, ..Self::default() }
+    }
+}
+
+impl Holdings {
+    /// The holdings of a service, without its secrets.
+    #[must_use]
+    pub fn of_service(ledger: &Ledger, saved: Option<Checkpoint>) -> Self {
+        let running = ledger.serving.as_ref().or(ledger.front_release());
+        let change = ledger.change.as_ref().filter(|change| !change.for_system);
+        Self {
+            checkpoint: saved
+                .unwrap_or_else(|| Checkpoint::partial(ledger.fence, running, ledger.policy.clone())),
+            running: running.cloned(),
+            started: ledger.ran().cloned().collect(),
+            migrations: ledger.migrated_before.iter().cloned().chain(ledger.migrated()).collect(),
+            is_parked: change.is_some_and(|change| change.park || change.phase == Phase::Parked),
+            batches: BTreeSet::new(),
+        }
+    }
+
+    /// The holdings of `@system`.
+    #[must_use]
+    pub fn of_system(ledger: &system::ledger::Ledger, saved: Option<Checkpoint>) -> Self {
+        let partial = || Checkpoint::partial(ledger.fence(), ledger.current.as_ref(), Policy::default());
+        Self { checkpoint: saved.unwrap_or_else(partial), running: ledger.current.clone(), ..Self::default() }
+    }
+
+    /// Whether the service has had neither a grant nor secrets on this host.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.running.is_none()
+            && self.started.is_empty()
+            && self.migrations.is_empty()
+            && self.batches.is_empty()
+    }
+}

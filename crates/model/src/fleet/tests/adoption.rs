@@ -1,0 +1,202 @@
+//! A new cluster adopts what its hosts have from a lost one.
+
+use super::*;
+use crate::{
+    Schema,
+    host::Ledger,
+    secrets::{Entry, Version},
+};
+
+fn fence(revision: u64) -> Fence {
+    Fence { incarnation: Incarnation::default(), revision: Revision(revision) }
+}
+
+/// The holdings of a host that has saved its current assignment.
+fn holdings(old: &Lab, host: u32) -> Holdings {
+    let ledger = Ledger { serving: old.here(host).current.clone(), ..Ledger::default() };
+    let saved = old.fleet.assignment(&h(host)).checkpoints().next().map(|(_, checkpoint)| checkpoint);
+    Holdings::of_service(&ledger, saved)
+}
+
+fn join(lab: &mut Lab, host: u32, held: Holdings) {
+    let enrolment = Enrolment { holdings: [(web(), held)].into(), ..enrolment(host, "new") };
+    assert_eq!(lab.apply(Act::Enrol(enrolment)), Reply::Done);
+}
+
+fn adopted(hosts: impl IntoIterator<Item = (u32, Holdings)>) -> Lab {
+    let mut lab = Lab::bare(0);
+    lab.apply(Act::RaiseLevel { level: LEVEL_5 });
+    for (host, held) in hosts {
+        join(&mut lab, host, held);
+    }
+    lab
+}
+
+/// Two hosts, of which `h1` has moved from `a` to `b`.
+fn half_rolled_out() -> Lab {
+    let mut old = Lab::newest(2);
+    old.staged("b");
+    old.wave(&[1]);
+    old.grant(1).unwrap();
+    old.changes(1);
+    old
+}
+
+fn with_secret(mut held: Holdings, version: u64) -> Holdings {
+    let entry = Entry { batch: u128::from(version).into(), by: "ann".into(), at: WallTime(0) };
+    held.checkpoint
+        .versions
+        .push(Version { id: fence(version), entries: [("KEY".into(), entry)].into() }.into());
+    held.running = held.running.map(|release| release.with_secrets(Some(fence(version))));
+    held.checkpoint.summary.completed = held.running.iter().cloned().collect();
+    Holdings { batches: [u128::from(version).into()].into(), ..held }
+}
+
+#[test]
+fn keeps_the_release_the_rollback_target_and_the_policy() {
+    let mut old = Lab::newest(2);
+    old.completes("b");
+    old.ask(Request::SetPolicy { policy: policy(2) });
+    let new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
+    assert_eq!(new.service().completed, [release("a"), release("b")]);
+    assert_eq!(new.service().policy, policy(2));
+    assert!(!new.service().mixed);
+    assert_eq!(new.here(2).current, Some(release("b")));
+    assert_eq!(new.fleet.incarnation.counter(), old.fleet.incarnation.counter() + 1);
+}
+
+#[test]
+fn hosts_that_differ_stay_as_they_are_in_any_order() {
+    let old = half_rolled_out();
+    for order in [[1, 2], [2, 1]] {
+        let new = adopted(order.map(|host| (host, holdings(&old, host))));
+        assert!(new.service().mixed, "{order:?}");
+        assert_eq!(new.service().completed, [release("a")], "{order:?}");
+        assert!(new.here(1).counted && new.here(2).counted, "only uncounted hosts converge while mixed");
+    }
+}
+
+#[test]
+fn a_rollout_completes_if_the_last_host_finishes_its_change_alone() {
+    let old = half_rolled_out();
+    let mut new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
+    new.report(2, Report::Runs { release: Some(release("b")) });
+    assert_eq!(new.service().completed, [release("a"), release("b")]);
+    assert!(!new.service().mixed);
+}
+
+#[test]
+fn a_migration_is_unknown_until_a_host_proves_it() {
+    let mut old = Lab::newest(2);
+    old.pushed("m1");
+    let mut new = adopted([(1, holdings(&old, 1))]);
+    assert_eq!(new.service().migration(&release("m1"), &h(1)).word(), "unknown");
+    join(&mut new, 2, Holdings { started: [id("m1")].into(), ..holdings(&old, 2) });
+    assert_eq!(new.service().migration(&release("m1"), &h(1)), MigrationState::Succeeded);
+}
+
+#[test]
+fn a_migration_that_a_restore_has_undone_is_not_proven() {
+    let old = Lab::newest(2);
+    let stale = Holdings { running: Some(release("m1")), started: [id("m1")].into(), ..holdings(&old, 1) };
+    let mut newer = stale.clone();
+    newer.checkpoint.revision.0 += 1;
+    newer.checkpoint.summary.undone = [id("m1")].into();
+    for hosts in [[(1, stale.clone()), (2, newer.clone())], [(2, newer), (1, stale)]] {
+        assert_eq!(adopted(hosts).service().migration(&release("m1"), &h(1)).word(), "unknown");
+    }
+}
+
+#[test]
+fn takes_the_highest_floor() {
+    let old = Lab::newest(3);
+    let mut saved = holdings(&old, 1);
+    saved.checkpoint.summary.floor.generation = 3;
+    let mut new = adopted([(1, saved), (2, holdings(&old, 2))]);
+    assert_eq!(new.service().database.floor.generation, 3);
+
+    let schema = Some(Schema { generation: 5, tolerates: 4, ..Schema::default() });
+    let migrations = vec![(fence(1000), Release { schema, ..release("m5") })];
+    join(&mut new, 3, Holdings { migrations, ..holdings(&old, 3) });
+    assert_eq!(new.service().database.floor.generation, 4, "a migration began after the checkpoint");
+}
+
+#[test]
+fn only_hosts_with_the_values_are_granted() {
+    let old = Lab::newest(2);
+    let without = Holdings { batches: [].into(), ..with_secret(holdings(&old, 2), 7) };
+    let new = adopted([(1, with_secret(holdings(&old, 1), 7)), (2, without)]);
+    assert_eq!(new.service().secrets.current, Some(fence(7)));
+    assert_eq!(new.service().secrets.granted, [h(1)].into());
+}
+
+#[test]
+fn a_host_with_only_older_values_needs_a_grant() {
+    let old = Lab::newest(2);
+    let older = with_secret(holdings(&old, 1), 7);
+    let mut newer = with_secret(holdings(&old, 2), 9);
+    newer.checkpoint.revision.0 += 1;
+    for hosts in [[(1, older.clone()), (2, newer.clone())], [(2, newer), (1, older)]] {
+        assert_eq!(adopted(hosts).service().secrets.granted, [h(2)].into());
+    }
+}
+
+#[test]
+fn the_canary_of_a_paused_rollout_does_not_complete_it() {
+    let mut old = half_rolled_out();
+    old.ask(Request::Pause);
+    assert_eq!(adopted([(1, holdings(&old, 1))]).service().completed, [release("a")]);
+}
+
+#[test]
+fn a_rolled_back_release_is_no_rollback_target() {
+    let mut old = Lab::newest(1);
+    old.completes("b");
+    old.ask(Request::Rollback);
+    let new = adopted([(1, Holdings { running: Some(release("a")), ..holdings(&old, 1) })]);
+    assert_eq!(new.service().completed, [release("a")]);
+}
+
+#[test]
+fn a_newer_backup_keeps_staged_secrets_and_drains() {
+    let mut backup = Lab::newest(1);
+    let mut held = Holdings { is_parked: true, ..holdings(&backup, 1) };
+    held.checkpoint.summary.staged_secrets =
+        [("KEY".into(), Some(Entry { batch: 1.into(), by: "ann".into(), at: WallTime(0) }))].into();
+    backup.terminate(1);
+    backup.fleet.keep_adopted(&adopted([(1, held)]).fleet, fence(1000));
+    assert!(backup.service().secrets.staged.contains_key("KEY"));
+    assert!(backup.here(1).parked.is_some());
+}
+
+#[test]
+fn a_half_applied_secret_is_staged() {
+    let old = Lab::newest(2);
+    let new = adopted([(1, with_secret(holdings(&old, 1), 7)), (2, with_secret(holdings(&old, 2), 9))]);
+    assert!(new.service().mixed);
+    assert_eq!(new.service().secrets.staged["KEY"].as_ref().unwrap().batch, 9.into());
+}
+
+#[test]
+fn a_cluster_with_a_history_adopts_nothing() {
+    let mut lab = Lab::newest(1);
+    let api: ServiceName = "api".parse().unwrap();
+    let claim = Enrolment {
+        declares: [(api.clone(), declaration())].into(),
+        holdings: [(api.clone(), with_secret(holdings(&lab, 1), 7))].into(),
+        ..enrolment(2, "new")
+    };
+    lab.apply(Act::Enrol(claim));
+    assert_eq!(lab.fleet.services[&api].completed, []);
+    assert_eq!(lab.fleet.services[&api].secrets, Secrets::default());
+}
+
+#[test]
+fn nothing_is_adopted_below_level_5() {
+    let mut lab = Lab::bare(0);
+    lab.apply(Act::RaiseLevel { level: LEVEL_4 });
+    let mut older_voter = lab.clone();
+    join(&mut lab, 1, holdings(&Lab::newest(1), 1));
+    older_voter.apply(Act::Enrol(enrolment(1, "new")));
+    assert_eq!(lab.fleet, older_voter.fleet);
+}
