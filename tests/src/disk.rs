@@ -44,6 +44,25 @@ impl Disk {
         self.fill_but(0)
     }
 
+    /// Fills the disk, and leaves the agent no reserve.
+    ///
+    /// # Errors
+    /// The reserve cannot be removed, or a write fails for another reason.
+    pub fn fill_including_reserve(&self) -> Result<()> {
+        // The agent would refill the reserve on a disk that still has room.
+        self.fill()?;
+        self.remove_reserve()?;
+        self.fill()
+    }
+
+    /// Frees the space and the inodes that the agent has reserved.
+    ///
+    /// # Errors
+    /// The reserve cannot be removed.
+    pub fn remove_reserve(&self) -> Result<()> {
+        remove(&self.at.join("disk-reserve"))
+    }
+
     /// Writes until only so many bytes are free.
     ///
     /// # Errors

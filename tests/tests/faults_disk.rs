@@ -1,6 +1,8 @@
 //! State directories that get full or read-only: an agent never acts on what it cannot remember, and says which file it could not write. The
 //! service runs on, and the fleet goes on when there is space again.
 
+mod reserve;
+
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
@@ -64,7 +66,7 @@ async fn a_disk_is_spoilt(of_leader: bool, spoil: fn(&mut Disk) -> Result<()>, w
 #[ignore = "needs namespaces"]
 async fn a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space() -> Result<()> {
     with_own_mounts("faults_disk::a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space", || {
-        a_disk_is_spoilt(false, |disk| disk.fill(), "No space left on device")
+        a_disk_is_spoilt(false, |disk| disk.fill_including_reserve(), "No space left on device")
     })
     .await
 }
@@ -73,7 +75,7 @@ async fn a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space() -> R
 #[ignore = "needs namespaces"]
 async fn a_leader_whose_disk_is_full_ends_and_another_one_leads() -> Result<()> {
     with_own_mounts("faults_disk::a_leader_whose_disk_is_full_ends_and_another_one_leads", || {
-        a_disk_is_spoilt(true, |disk| disk.fill(), "No space left on device")
+        a_disk_is_spoilt(true, |disk| disk.fill_including_reserve(), "No space left on device")
     })
     .await
 }

@@ -1,5 +1,7 @@
 //! A host that served comes back serving, also when its agent cannot run.
 
+mod shutdown;
+
 use std::fs;
 
 use anyhow::{Context, Result};
@@ -41,14 +43,19 @@ async fn with_a_spoilt_disk(spoil: fn(&Disk) -> Result<()>) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn with_a_full_disk() -> Result<()> {
-    with_own_mounts("reboots::with_a_full_disk", || with_a_spoilt_disk(Disk::fill)).await
+    with_own_mounts("reboots::with_a_full_disk", || with_a_spoilt_disk(Disk::fill_including_reserve)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn without_free_inodes() -> Result<()> {
-    with_own_mounts("reboots::without_free_inodes", || with_a_spoilt_disk(|disk| disk.leave_room_for(0)))
-        .await
+    with_own_mounts("reboots::without_free_inodes", || {
+        with_a_spoilt_disk(|disk| {
+            disk.remove_reserve()?;
+            disk.leave_room_for(0)
+        })
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

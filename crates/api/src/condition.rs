@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::{
     Call,
-    v1::{Availability, HostPhase, HostStatus, RolloutWord, ServiceStatus},
+    v1::{Availability, HostPhase, HostStatus, Notice, RolloutWord, ServiceStatus},
 };
 
 /// A service's overall health.
@@ -48,6 +48,17 @@ impl Condition {
     #[must_use]
     pub fn is_alarming(self) -> bool {
         matches!(self, Self::Degraded | Self::Down)
+    }
+}
+
+impl Notice {
+    /// The start of a host's notice about its disk. It must not change: leaders of all releases pass notices on as text.
+    pub const FULL_DISK: &str = "has a full disk";
+
+    /// Whether this notice makes `status --check` fail.
+    #[must_use]
+    pub fn is_alarming(&self) -> bool {
+        self.text.starts_with(Self::FULL_DISK)
     }
 }
 

@@ -36,8 +36,8 @@ fn set(dir: &Path, service: &ServiceName, target: Option<&Path>) -> io::Result<(
     // Renamed into place, so that readers never miss the link. A crash may have left a draft.
     let draft = dir.join(format!(".{service}~"));
     let _ = fs::remove_file(&draft);
-    symlink(target, &draft)?;
-    fs::rename(draft, link)
+    atomicfile::reserve::retry(&draft, || symlink(target, &draft))?;
+    atomicfile::reserve::retry(&link, || fs::rename(&draft, &link))
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ pub mod rescue;
 pub mod responder;
 pub mod runs;
 pub mod secrets;
+pub mod shutdown;
 pub mod signatures;
 pub mod start_order;
 pub mod state_file;

@@ -16,27 +16,32 @@ use tracing::{error, warn};
 
 use crate::wiring::{self, HostContext, Wiring};
 
-/// Starts each service that has served and is not running.
-pub async fn start_stopped(host_context: &HostContext<'_>) {
+/// Starts each service that has served and is not running. Returns their names.
+pub async fn start_stopped(host_context: &HostContext<'_>) -> Vec<ServiceName> {
+    let mut started = Vec::new();
     let mut services: Vec<_> = host_context.settings.services.iter().collect();
     // There is no wait for dependencies: a service that starts too early is restarted by its keeper.
     services.sort_by_key(|(_, configured)| configured.after.len());
     for (service, configured) in services {
-        if let Err(why) = rescue_one(host_context, service, configured).await {
-            error!(%service, why, "cannot start the service");
+        match rescue_one(host_context, service, configured).await {
+            Ok(true) => started.push(service.clone()),
+            Ok(false) => (),
+            Err(why) => error!(%service, why, "cannot start the service"),
         }
     }
+    started
 }
 
+/// Returns whether the service was started.
 async fn rescue_one(
     host_context: &HostContext<'_>,
     service: &ServiceName,
     configured: &config::Service,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let message = |error: &dyn std::error::Error| Chain(error).to_string();
     let dir = ledger::service_dir(&host_context.settings.agent.state_dir, service);
     let ledger = ledger::load(&dir).map_err(|error| message(&error))?;
-    let Some(release) = ledger.last_served() else { return Ok(()) };
+    let Some(release) = ledger.last_served() else { return Ok(false) };
     let definition = Definition::of(release, service, &configured.host_keys)?;
     let configured = &configured.placed(&definition);
     if let Some(responder) = crate::responder::open(configured, &dir, &ledger) {
@@ -61,7 +66,7 @@ async fn rescue_one(
     let observed = observed.of(ledger.front());
     let folder = configured.programs.working_directory.clone().unwrap_or_else(|| world.root_of(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
-        return Ok(());
+        return Ok(false);
     }
     let lowest = Fence { incarnation: Incarnation::default(), revision: Revision(0) };
     let fence = observed.fence.max(ledger.fence).unwrap_or(lowest);
@@ -71,7 +76,7 @@ async fn rescue_one(
         Denied::Stale { newest } => format!("its supervisor has seen a newer fence, {newest}"),
     })?;
     warn!(%service, release = %release.id, "started the release that last served, although the agent cannot run");
-    Ok(())
+    Ok(true)
 }
 
 /// Detects a process whose keeper was killed before it could write its record, so that the next keeper does not know of it.

@@ -5,11 +5,12 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Write},
+    io,
     os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
+use atomicfile::reserve::retry;
 use model::{Fence, Incarnation, ReleaseId, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -190,11 +191,14 @@ impl Logs {
         let file = LogFile { writer, fence, number, path };
         // Write the label first, so that a reader never finds a log without one.
         let label = Label { release: release.clone(), restored, task: task.map(str::to_owned) };
-        let mut label_file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())?;
-        label_file.write_all(&serde_json::to_vec(&label)?)?;
+        let label = serde_json::to_vec(&label)?;
+        let label_file = retry(&file.path, || {
+            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())
+        })?;
+        retry(&file.path, || label_file.write_all_at(&label, 0))?;
         self.release_log_space(writer)?;
-        let open = OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path)?;
+        let open =
+            retry(&file.path, || OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path))?;
         self.prune(writer)?;
         Ok(open)
     }

@@ -1,5 +1,7 @@
 //! `setup --domain`, with a real Caddy under systemd, and certificates by ACME.
 
+mod reboot;
+
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};

@@ -68,7 +68,9 @@ impl Stage {
     /// The agent cannot be ended.
     pub fn power_off(&mut self, number: usize) -> Result<()> {
         // First the agent, and then again what it may have started while it was being ended.
-        self.fleet.kill(number)?;
+        if self.fleet.agents[number].runs() {
+            self.fleet.kill(number)?;
+        }
         reaper::kill_using_dir(&self.fleet.agents[number].state);
         let boots = self.fleet.agents[number].environment.len();
         let boot = ("DEPLOYINATOR_BOOT_ID".to_owned(), format!("boot {boots} of a test"));

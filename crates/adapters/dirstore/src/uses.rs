@@ -62,7 +62,8 @@ impl Uses {
     pub(crate) fn write(&self, path: &Path) -> Result<(), StoreError> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
         let temp_path = path.with_extension("new");
-        fs::write(&temp_path, text).map_err(StoreError::io("write", &temp_path))?;
+        atomicfile::reserve::retry(path, || fs::write(&temp_path, &text))
+            .map_err(StoreError::io("write", &temp_path))?;
         fs::rename(temp_path, path).map_err(StoreError::io("replace", path))
     }
 

@@ -1,11 +1,13 @@
 //! This host's services. Each has a runner, which reloads of the configuration start and stop.
 
 mod definitions;
+pub(crate) mod disk_space;
 pub(crate) mod first_policy;
 pub(crate) mod host_termination;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;
 mod runner;
+pub(crate) mod standalone;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -152,6 +154,7 @@ pub(crate) fn declarations(
 /// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.
 pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String> {
     let mut notices = Vec::from_iter(context.termination_notice.borrow().clone());
+    notices.extend(disk_space::notice(context.state.path()));
     notices.extend(context.configuration.notices());
     let (disk, _) = context.configuration.on_disk();
     let loaded = context.configuration.settings();

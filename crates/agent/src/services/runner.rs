@@ -39,7 +39,7 @@ use host::{
 };
 
 /// Stores the keys with which the process was started, so that a restarted agent can report which have changed.
-const STARTED_FILE: &str = "started.json";
+pub(super) const STARTED_FILE: &str = "started.json";
 
 /// The machine of one service, ready to run.
 pub(super) struct Runner {

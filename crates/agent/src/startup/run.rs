@@ -29,12 +29,13 @@ use crate::{
         handle::AgentHandle,
     },
     metrics,
-    startup::preflight,
+    services::disk_space::DiskReserve,
+    startup::{preflight, standalone},
     state_dir::{StateDir, StateError},
     tasks::Tasks,
     trust::certificates::{self, CertificateReload, SecurityError},
 };
-use host::{masking::ServiceMasks, rescue, state_file, store::HostStore, wiring::HostContext};
+use host::{masking::ServiceMasks, state_file, store::HostStore};
 
 /// Time for calls in progress to finish at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -91,37 +92,12 @@ pub(crate) async fn run(
     let state = Arc::new(StateDir::open(&settings.agent.state_dir, &settings.agent.host)?);
     let result = serve(&configuration, state.clone(), open_files, reloads, shutdown).await;
     if result.is_err() {
-        rescue_services(&configuration, &state, open_files).await;
+        standalone::rescue(&configuration, &state, open_files).await;
     }
     result
 }
 
-/// Starts stopped services when the agent itself cannot run, so that they do not stay down after a reboot.
-async fn rescue_services(configuration: &Configuration, state: &StateDir, open_files: Option<u64>) {
-    let settings = &*configuration.settings();
-    let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());
-    let adapters = if has_secrets { Adapters::open(settings).await } else { Ok(Adapters::default()) };
-    let opened = adapters
-        .map_err(RunError::from)
-        .and_then(|adapters| Ok((open_store(configuration, state, &adapters)?, adapters)));
-    match opened {
-        Ok((store, adapters)) => {
-            let (secrets, cgroups, masks) = (adapters.secrets(), &cgroups(), &ServiceMasks::default());
-            rescue::start_stopped(&HostContext {
-                settings,
-                store: &store,
-                secrets,
-                cgroups,
-                open_files,
-                masks,
-            })
-            .await;
-        }
-        Err(error) => warn!(error = %ports::fault::Chain(&error), "cannot start the stopped services"),
-    }
-}
-
-fn open_store(
+pub(super) fn open_store(
     configuration: &Configuration,
     state: &StateDir,
     adapters: &Adapters,
@@ -135,7 +111,7 @@ fn open_store(
     store.map(Arc::new).map_err(RunError::Store)
 }
 
-fn cgroups() -> Result<Delegation, CgroupError> {
+pub(super) fn cgroups() -> Result<Delegation, CgroupError> {
     Delegation::find().and_then(|found| found.enable().map(|()| found))
 }
 
@@ -151,7 +127,7 @@ async fn serve(
     features::check_settings(&settings)?;
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
-    let local = grpc::bind_local(&socket);
+    let local = atomicfile::reserve::retry(&socket, || grpc::bind_local(&socket));
     if let Err(error) = &local {
         warn!(%error, socket = %socket.display(), "cannot listen on the local socket; local users need a certificate");
     }
@@ -162,6 +138,7 @@ async fn serve(
     let controls = Controls { failed, stop: stop.clone(), requests: requests.clone() };
     let context = context(configuration.clone(), state, open_files, controls).await?;
     context.tasks.spawn("configuration reload", reloads);
+    tokio::spawn(context.tasks.repeat(DiskReserve { state_dir: settings.agent.state_dir.clone() }));
     let credentials = context.trust.as_ref().map(|trust| trust.credentials.clone());
     if let Some(credentials) = &credentials {
         tokio::spawn(context.tasks.repeat(CertificateReload::new(credentials.clone())));

@@ -20,7 +20,8 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
         return reader::while_present(follow(context, service.as_ref(), status, args.all)).await;
     }
     context.printer.status(&status, args.all);
-    let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming());
+    let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming())
+        || status.notices.iter().any(api::v1::Notice::is_alarming);
     Ok(if args.check && is_alarming && !status.stale {
         Exit::Failed.code()
     } else {

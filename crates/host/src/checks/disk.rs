@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use atomicfile::reserve;
 use rustix::{
     fs::{CWD, Mode, OFlags},
     io::Errno,
@@ -14,6 +15,9 @@ use super::{Findings, nearest_existing};
 const LOW_BYTES: u64 = 64 << 20;
 /// The threshold for reporting few free inodes.
 const LOW_INODES: u64 = 64;
+/// An upper bound for what one change of a service writes.
+const CHANGE_BYTES: u64 = 4 << 20;
+const CHANGE_INODES: u64 = 8;
 /// The smallest allocation of a file.
 const BLOCK: [u8; 4096] = [0; 4096];
 
@@ -25,7 +29,9 @@ pub(crate) fn check_space(directory: &Path) -> Findings {
     if LOW_BYTES <= free && LOW_INODES <= inodes {
         return Findings::default();
     }
-    full(directory).map_or_else(
+    let has_reserve =
+        reserve::bytes_left(directory) >= CHANGE_BYTES && reserve::inodes_left(directory) >= CHANGE_INODES;
+    needs_reserve(directory).filter(|_| !has_reserve).map_or_else(
         || {
             let (free, path) = (free >> 20, directory.display());
             Findings::warning(format!(
@@ -34,6 +40,23 @@ pub(crate) fn check_space(directory: &Path) -> Findings {
         },
         Findings::obstacle,
     )
+}
+
+/// Returns a message if a change could not finish without the reserve. A test write alone may succeed by chance, in
+/// space that the reserve has just released.
+pub(crate) fn needs_reserve(directory: &Path) -> Option<String> {
+    let stats = rustix::fs::statvfs(nearest_existing(directory)).ok()?;
+    let is_short = stats.f_blocks > 0 && stats.f_bfree.saturating_mul(stats.f_frsize) < CHANGE_BYTES;
+    if is_short { Some(message(directory, "is full")) } else { full(directory) }
+}
+
+/// Whether the disk has room for this many complete reserves. Space that only root may use does not count, because
+/// services cannot write to it.
+#[must_use]
+pub fn has_room(directory: &Path, reserves: u64) -> bool {
+    let Ok(stats) = rustix::fs::statvfs(directory) else { return true };
+    (stats.f_blocks == 0 || stats.f_bavail.saturating_mul(stats.f_frsize) >= reserves * reserve::BYTES)
+        && (stats.f_files == 0 || stats.f_favail >= reserves * reserve::INODES)
 }
 
 /// Returns a message if the directory's disk is too full to write to. The test file is unnamed, so it leaves no trace.
@@ -46,5 +69,9 @@ pub fn full(directory: &Path) -> Option<String> {
         Err(Errno::DQUOT) => "has reached this user's quota",
         Ok(_) | Err(_) => return None,
     };
-    Some(format!("the disk that holds {} {why}; free some space", directory.display()))
+    Some(message(directory, why))
+}
+
+fn message(directory: &Path, why: &str) -> String {
+    format!("the disk that holds {} {why}; free some space", directory.display())
 }

@@ -34,12 +34,13 @@ use crate::environment::ReleaseVariables;
 
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
+    disk::needs_reserve,
     image::check_image,
     inner_ports::missing_ports,
     listeners::{Listener, listeners_at, variable, with_owner},
 };
 pub use self::{
-    disk::full,
+    disk::{full, has_room},
     listeners::{owner_of, unanswered_packets},
 };
 

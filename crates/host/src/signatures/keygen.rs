@@ -135,7 +135,7 @@ pub(super) struct TempFile(pub(super) PathBuf);
 impl TempFile {
     fn write(dir: &Path, extension: &str, text: &str) -> Result<Self, Fault> {
         let file = Self(dir.join(format!("{}.{extension}", uuid::Uuid::new_v4().simple())));
-        fs::write(&file.0, text).map_err(|error| {
+        atomicfile::reserve::retry(&file.0, || fs::write(&file.0, text)).map_err(|error| {
             Fault::new(FaultKind::Transient, "write a temporary file to check a signature", error)
         })?;
         Ok(file)

@@ -9,6 +9,7 @@ mod check;
 mod cuts;
 #[cfg(test)]
 mod disk;
+mod file;
 mod flush;
 mod log;
 mod open;

@@ -12,7 +12,9 @@ use std::{
 use model::ClusterId;
 use redb::{Database, DatabaseError, ReadableDatabase as _, StorageError};
 
-use super::{FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check};
+use super::{
+    FILE_NAME, FORMAT, KEY_CLUSTER, KEY_FORMAT, KEY_NODE, LOG, META, SNAPSHOT, Store, check, file::StoreFile,
+};
 use crate::{Machine, NodeId};
 
 /// The size of the page cache. Only the end of the log is read often.
@@ -88,7 +90,7 @@ impl Store {
             create(dir, &path, node, cluster)?;
         }
 
-        Self::load::<M>(&path, || builder().open(&path), node, cluster)
+        Self::load::<M>(&path, || builder().create_with_backend(StoreFile::open(&path)?), node, cluster)
     }
 
     /// Opens the database with `opened`, and validates it.

@@ -61,7 +61,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, Identity)> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => (),
     }
-    let listener = UnixListener::bind(SocketPath::new(dir)?.path())?;
+    let listener = atomicfile::reserve::retry(&path, || UnixListener::bind(SocketPath::new(dir)?.path()))?;
     fs::set_permissions(&path, Permissions::from_mode(0o600))?;
     let socket = identity(&fs::symlink_metadata(&path)?);
     Ok((listener, socket))

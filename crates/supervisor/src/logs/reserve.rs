@@ -8,6 +8,7 @@ use std::{
     path::Path,
 };
 
+use atomicfile::reserve;
 use rustix::{fs::FallocateFlags, io::Errno};
 
 use super::trim;
@@ -17,6 +18,7 @@ const RESERVE_DIVISOR: u64 = 16;
 const RESERVE_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
 /// On a full disk, a log is not trimmed below this size.
 const MIN_LOG_BYTES: u64 = 64 << 10;
+const FIRST_LINES_BYTES: u64 = 16 << 10;
 
 /// Reserves space past the end of a log. If the disk is full, first drops the older half of the log.
 pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
@@ -26,11 +28,23 @@ pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
     if preallocate(&file, length, room)? {
         return Ok(());
     }
+    if length == 0 {
+        return preallocate_from_reserve(&file, path);
+    }
     let held = length - trim::data_start(&file, length)?;
     let left = trim::trim(path, held.max(2 * MIN_LOG_BYTES) - 1)?;
     // Reserve only as much as was just freed.
     preallocate(&file, length, held.saturating_sub(left).min(room))?;
     Ok(())
+}
+
+/// Gives a program that starts on a full disk room for its first lines, if the agent's reserve can spare it.
+fn preallocate_from_reserve(file: &File, path: &Path) -> io::Result<()> {
+    // A crash loop must not use up the space for the ledger and the Raft log.
+    if !path.ancestors().any(|dir| reserve::bytes_left(dir) > reserve::BYTES / 2) {
+        return Ok(());
+    }
+    reserve::retry(path, || Ok(rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, 0, FIRST_LINES_BYTES)?))
 }
 
 /// Releases the reserved space of a finished log.

@@ -1,4 +1,4 @@
-use std::os::unix::fs::MetadataExt as _;
+use std::{io::Write as _, os::unix::fs::MetadataExt as _};
 
 use super::*;
 

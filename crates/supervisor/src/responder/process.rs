@@ -98,7 +98,8 @@ async fn serve(dir: &Path) -> io::Result<()> {
 /// the check port.
 fn bind_control(dir: &Path) -> io::Result<(UnixListener, u64)> {
     let _ = fs::remove_file(dir.join(SOCKET));
-    let control = UnixListener::bind(SocketPath::named(dir, SOCKET)?.path())?;
+    let bind = || UnixListener::bind(SocketPath::named(dir, SOCKET)?.path());
+    let control = atomicfile::reserve::retry(&dir.join(SOCKET), bind)?;
     Ok((control, fs::metadata(dir.join(SOCKET))?.ino()))
 }
 

@@ -5,12 +5,13 @@
 //! Out of scope: locking. Threads that replace the same file must synchronise; separate processes need not.
 
 mod remove;
+pub mod reserve;
 
 use std::{
     ffi::OsString,
     fs::{self, File, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    io,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -28,7 +29,8 @@ const PREFIX: &str = ".tmp-";
 const SUFFIX: &str = ".new";
 const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
-/// Replaces or creates a file. The content and the name are on disk when this returns.
+/// Replaces or creates a file. The content and the name are on disk when this returns. On a full disk, this uses the
+/// [`reserve`].
 ///
 /// # Errors
 /// The write failed, which leaves the file unchanged, or the directory cannot be flushed.
@@ -36,9 +38,10 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let temporary = temporary(path);
     // A crashed process with the same pid may have left this file. `create_new` never follows a planted symlink.
     let _ = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-    let written = file.write_all(content).and_then(|()| file.sync_all());
-    if let Err(error) = written.and_then(|()| fs::rename(&temporary, path)) {
+    let file =
+        reserve::retry(path, || OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary))?;
+    let written = reserve::retry(path, || file.write_all_at(content, 0)).and_then(|()| file.sync_all());
+    if let Err(error) = written.and_then(|()| reserve::retry(path, || fs::rename(&temporary, path))) {
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }

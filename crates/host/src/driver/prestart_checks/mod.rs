@@ -53,6 +53,7 @@ impl World {
         let release_variables = self.site.release_variables.clone();
         let (definitions, images) = (self.definitions.clone(), self.images());
         let assigned = self.site.assignments.borrow().clone();
+        let world = self.clone();
         let check = move || {
             let _guard = guard;
             // The keeper may restart the service with newer values.
@@ -85,7 +86,8 @@ impl World {
                 let mismatch = is_new.then(|| matches().err()).flatten();
                 let obstacle = mismatch
                     .or(found.obstacles.into_iter().next())
-                    .or_else(|| definitions.obstacle(&release))?;
+                    .or_else(|| definitions.obstacle(&release))
+                    .or_else(|| world.space_obstacle(&release, is_new))?;
                 Some((release.id, obstacle))
             };
             PrestartResult {
@@ -101,6 +103,15 @@ impl World {
                 PrestartResult::default()
             }
         }
+    }
+
+    /// The disk reserve is for restarts and rollbacks. It covers neither a new release nor the creation of a mirror.
+    fn space_obstacle(&self, release: &Release, is_new: bool) -> Option<String> {
+        let is_current = self.definitions.front().is_some_and(|(current, _)| current.id == release.id);
+        if is_current || (!is_new && self.root_of(release).exists()) {
+            return None;
+        }
+        checks::needs_reserve(&self.site.directories.state)
     }
 
     /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the service may not need it.

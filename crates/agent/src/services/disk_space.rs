@@ -1,0 +1,46 @@
+//! Keeps the state directory's reserve filled, and reports a full disk.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use atomicfile::reserve;
+use host::checks::has_room;
+
+use crate::tasks::Periodic;
+
+/// Fills the reserve whenever that does not make the disk count as full.
+pub(crate) struct DiskReserve {
+    pub(crate) state_dir: PathBuf,
+}
+
+impl Periodic for DiskReserve {
+    const NAME: &'static str = "disk reserve";
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    async fn run_once(&mut self) -> Result<(), String> {
+        let dir = &self.state_dir;
+        let is_complete =
+            reserve::bytes_left(dir) >= reserve::BYTES && reserve::inodes_left(dir) == reserve::INODES;
+        if is_complete || !has_room(dir, 2) {
+            return Ok(());
+        }
+        atomicfile::blocking(|| reserve::fill(dir))
+            .map_err(|error| format!("reserve disk space in {}: {error}", dir.display()))
+    }
+}
+
+/// The notice that makes `status --check` fail.
+pub(super) fn notice(state_dir: &Path) -> Option<String> {
+    (!has_room(state_dir, 1)).then(|| {
+        format!(
+            "{} at {}, and takes no new release: free some space or inodes there. The agent's reserve for restarts \
+             and rollbacks has {} of {} MiB left",
+            api::v1::Notice::FULL_DISK,
+            state_dir.display(),
+            reserve::bytes_left(state_dir) >> 20,
+            reserve::BYTES >> 20
+        )
+    })
+}

@@ -1,0 +1,168 @@
+//! Drains and stops all services when the host shuts down. It runs after the agent has exited, and needs no other host.
+//!
+//! No ledger is written and nothing is reported. So the next agent resumes as after a power cut: it starts what the
+//! ledger allows (P14), and registers it again.
+
+mod order;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use model::{
+    ServiceName,
+    host::{Ledger, MigrationRun, Observation, Process},
+};
+use ports::{Balancer, Fault, FaultKind, Target, TargetHealth, fault::Chain};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+
+use crate::driver::{World, Worlds};
+
+/// The time for all drains and running migrations. `TimeoutStopSec` in the agent's unit must exceed this plus
+/// [`STOP_LIMIT`].
+const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+/// The sum of the grace periods of all waves.
+const STOP_LIMIT: Duration = Duration::from_secs(90);
+/// Timeout for a keeper's answer, in addition to a grace period.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A service whose host machine is not running.
+pub struct Service {
+    pub name: ServiceName,
+    /// The services that start before this one.
+    pub after: BTreeSet<ServiceName>,
+    pub ledger: Ledger,
+    pub worlds: Worlds,
+}
+
+/// Drains all services at once, and then stops them in order. Returns whether all have stopped.
+pub async fn run(services: &[Service]) -> bool {
+    let drains = services.iter().flat_map(|service| service.sides().map(|side| service.drain(side)));
+    tokio::join!(join_all(drains), join_all(services.iter().map(Service::await_migration)));
+
+    let waves = order::waves(services.iter().map(|service| (&service.name, &service.after)).collect());
+    let deadline = Instant::now() + STOP_LIMIT;
+    let mut all_stopped = true;
+    for (done, wave) in waves.iter().enumerate() {
+        let waves_left = u32::try_from(waves.len() - done).unwrap_or(u32::MAX);
+        let limit = deadline.saturating_duration_since(Instant::now()) / waves_left;
+        let members = services.iter().filter(|service| wave.contains(&&service.name));
+        let stops = members.flat_map(|service| service.sides().map(move |side| service.stop(side, limit)));
+        all_stopped &= !join_all(stops).await.contains(&false);
+    }
+    all_stopped
+}
+
+impl Service {
+    /// Undoes a shutdown's drain, for a service that was started although the agent cannot run.
+    pub async fn rejoin(&self) {
+        let front = self.sides().find(|side| side.site.side == self.ledger.front());
+        let Some((balancer, target)) = front.and_then(|side| side.balancer.as_ref()) else { return };
+        if let Err(fault) = within(JOIN_TIMEOUT, "join the balancer", balancer.join(target)).await {
+            warn!(service = %self.name, error = %Chain(&fault), "the service may get no requests until the agent runs");
+        }
+    }
+
+    fn sides(&self) -> impl Iterator<Item = &World> {
+        std::iter::once(&*self.worlds.first).chain(self.worlds.second.as_deref())
+    }
+
+    async fn drain(&self, side: &World) {
+        let Some((balancer, target)) = &side.balancer else { return };
+        // A service may run although its keeper does not answer.
+        if observe(side).await.is_ok_and(|seen| is_stopped(&seen)) {
+            return;
+        }
+        let policy = &self.ledger.policy;
+        let deadline = Instant::now() + DRAIN_LIMIT;
+        info!(service = %self.name, "draining for the shutdown");
+        match within(policy.deadlines.drain.min(DRAIN_LIMIT), "drain", leave(&**balancer, target)).await {
+            Ok(()) => sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await,
+            Err(fault) => {
+                warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain")
+            }
+        }
+    }
+
+    /// The keeper records the result of a migration that ends in time, and the next agent reports it.
+    async fn await_migration(&self) {
+        let migrates = |seen: Observation| matches!(seen.migration, Some((_, MigrationRun::Running { .. })));
+        let ended = async {
+            while observe(&self.worlds.first).await.is_ok_and(migrates) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        if timeout(DRAIN_LIMIT, ended).await.is_err() {
+            warn!(service = %self.name, "the shutdown will interrupt a migration");
+        }
+    }
+
+    /// Returns whether the side has stopped.
+    async fn stop(&self, side: &World, limit: Duration) -> bool {
+        let grace = self.ledger.policy.stop_grace.min(limit);
+        let stop = async {
+            let seen = observe(side).await?;
+            let Some(fence) = seen.fence.max(self.ledger.fence).filter(|_| !is_stopped(&seen)) else {
+                return Ok(());
+            };
+            if side.programs.holds_socket {
+                side.supervisor.close_socket().await;
+            }
+            side.supervisor.stop(fence, grace).await.map_err(keeper_fault)?;
+            info!(service = %self.name, "stopped for the shutdown");
+            Ok(())
+        };
+        let stopped = within(grace + KEEPER_TIMEOUT, "stop", stop).await;
+        stopped
+            .inspect_err(
+                |fault| warn!(service = %self.name, error = %Chain(fault), "cannot stop the service"),
+            )
+            .is_ok()
+    }
+}
+
+/// Deregisters the target, and waits until the balancer has drained it or its own drain time has passed.
+async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
+    let drain_time = loop {
+        match balancer.leave(target).await {
+            Err(fault) if fault.kind != FaultKind::Permanent => {
+                warn!(error = %Chain(&fault), "retrying the drain")
+            }
+            left => break left?,
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let drained = async {
+        while !matches!(balancer.health(target).await, Ok(TargetHealth::Absent)) {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    within(drain_time.map_or(DRAIN_LIMIT, |time| time + 2 * POLL_INTERVAL), "drain", drained).await
+}
+
+async fn observe(side: &World) -> Result<Observation, Fault> {
+    let observed = async { side.supervisor.observe().await.map_err(keeper_fault) };
+    Ok(within(KEEPER_TIMEOUT, "call the supervisor", observed).await?.of(side.site.side).clone())
+}
+
+/// A process that has exited does not count, because its keeper may restart it.
+fn is_stopped(seen: &Observation) -> bool {
+    seen.processes().iter().all(|process| *process == Process::Stopped)
+}
+
+fn keeper_fault(error: ports::supervisor::SupervisorError) -> Fault {
+    Fault::new(FaultKind::Transient, "call the supervisor", error)
+}
+
+async fn within<T>(
+    limit: Duration,
+    attempted: &str,
+    call: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    timeout(limit, call).await.unwrap_or_else(|_| {
+        Err(Fault::new(FaultKind::Transient, attempted, format!("not finished within {} s", limit.as_secs())))
+    })
+}

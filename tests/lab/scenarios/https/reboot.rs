@@ -1,0 +1,108 @@
+//! A plain `reboot` of a host behind Caddy.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use tests::within;
+
+use super::manifest;
+use crate::{
+    https::{ACME, DOMAIN, Internet, release},
+    system::contains,
+    workstation::{Workstation, play},
+};
+
+const SERVICE_PID: &str = "pgrep -u web -f bin/serve";
+/// Turns the agent's unit into one that has no shutdown step, as earlier releases wrote it.
+const USE_OLD_UNIT: &str = "cd /etc/systemd/system
+rm -f deployinatord.service.d/10-shutdown.conf
+sed -i -E '/^(ExecStopPost|TimeoutStopSec|After=(dbus|postgresql))/d' deployinatord.service
+systemctl daemon-reload";
+/// A stand-in for a local database, which counts the service's processes when it stops. It also restores the service's
+/// account, because a lab host loses its root file system at each boot.
+const ADD_DATABASE: &str = r"cp -a /etc/passwd /etc/group /var/lib/deployinator-homes /usr/local/
+cat > /etc/systemd/system/postgresql.service <<END
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/sh -c 'cd /usr/local; cp passwd group /etc/; cp -a deployinator-homes /var/lib/'
+ExecStop=-/bin/sh -c 'pgrep -c -u web > /usr/local/clients'
+[Install]
+WantedBy=multi-user.target
+END
+systemctl daemon-reload
+systemctl enable --now postgresql";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s56_a_plain_reboot_fails_no_request() -> Result<()> {
+    play(2, async |user: &mut Workstation| {
+        let internet = Internet::start(user, 0).await?;
+        user.setup(
+            &format!("h1 h2 --service web --port 8080 --probe / --domain {DOMAIN} {ACME} --install"),
+            0,
+        )
+        .await?;
+        fs::write(user.home.join("prod.env"), "TOKEN=survives-a-reboot")?;
+        user.cli("secrets import prod.env --service web", 0).await?;
+        // The second release runs on the blue-green port.
+        for name in ["one", "two"] {
+            release(user, name, Some(&manifest(8080)))?;
+            user.cli(&format!("push ./{name} --wait"), 0).await?;
+        }
+        user.shell(1, "echo photo > /var/lib/deployinator/data/web/uploads/picture")?;
+        user.shell(1, ADD_DATABASE)?;
+        user.shell(
+            1,
+            "cd /etc/systemd/system; test ! -e deployinatord.service.d; cp deployinatord.service /usr/local/",
+        )?;
+        let one_process = async || user.shell(1, SERVICE_PID).ok().filter(|pids| pids.lines().count() == 1);
+        let pid = within("the old release has stopped", one_process).await?;
+
+        let visitors = internet.visitors();
+        old_units_get_the_shutdown_step(user).await?;
+        user.shell(1, "for verb in restart stop start; do systemctl $verb deployinatord; done")?;
+        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
+        reboot(user).await?;
+        visitors.check("a reboot with an upgraded unit", 0)?;
+
+        user.shell(
+            1,
+            "cd /etc/systemd/system; rm -r deployinatord.service.d; cp /usr/local/deployinatord.service .",
+        )?;
+        user.shell(1, "systemctl daemon-reload")?;
+        user.shell(0, "systemctl stop deployinatord")?;
+        reboot(user).await?;
+        user.shell(0, "systemctl start deployinatord")?;
+        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        visitors.check("a reboot without a majority", 0)
+    })
+    .await
+}
+
+async fn old_units_get_the_shutdown_step(user: &Workstation) -> Result<()> {
+    // A missing program makes the host outdated.
+    for (prepare, command) in [("true", "setup h2"), ("rm /usr/local/bin/deployinator", "hosts upgrade")] {
+        user.shell(1, &format!("{USE_OLD_UNIT}; {prepare}"))?;
+        user.over_ssh(command, 0).await?;
+        contains(
+            &user.shell(1, "systemctl show -p ExecStopPost deployinatord")?,
+            &["deployinatord shutdown"],
+        )?;
+    }
+    Ok(())
+}
+
+/// Reboots h2 while it gets requests, and waits until it serves again with its secret and its file.
+async fn reboot(user: &mut Workstation) -> Result<()> {
+    let address = user.hosts[1].address;
+    // Caddy's checks use another port, so this is a visitor's connection.
+    let has_visitor = format!("ss -Htn state established dst {address}:8180 | grep .");
+    within("h2 gets requests", async || user.shell(0, &has_visitor).ok()).await?;
+    user.hosts[1].reboot()?;
+    let clients = user.shell(1, "cat /usr/local/clients; rm /usr/local/clients")?;
+    ensure!(clients == "0\n", "the database stopped before the service");
+    within("h2 gets requests again", async || user.shell(0, &has_visitor).ok()).await?;
+    let found = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
+    contains(&found, &["TOKEN=survives-a-reboot", "photo"])
+}
