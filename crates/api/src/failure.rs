@@ -2,6 +2,17 @@
 
 use crate::{ClientError, Exit};
 
+/// The suggested next step for a host's certificate that expires.
+pub const RENEW_HOST_HINT: &str =
+    "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
+
+/// The suggested next step for a CA that expires.
+pub const REPLACE_CA_HINT: &str = "replace it with `deployinator ca replace` in a fleet from setup, or else as the \
+     manual's page on certificates describes";
+
+const EXPIRED_HINT: &str = "in a fleet from setup, an admin renews all certificates: `deployinator ca renew`. In \
+     other fleets: `deployinator ca host HOST` or `deployinator ca person NAME`";
+
 /// A command's error, with its exit code and advice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
@@ -13,6 +24,12 @@ pub struct Failure {
 }
 
 impl Failure {
+    /// Whether it reports [`ClientError::Unreachable`].
+    #[must_use]
+    pub fn is_unreachable(&self) -> bool {
+        self.exit == Exit::Unavailable && self.text.contains(": no agent answers: ")
+    }
+
     pub fn new(exit: Exit, text: impl Into<String>, next: Option<&str>) -> Self {
         Self { exit, text: text.into(), next: next.map(str::to_owned) }
     }
@@ -26,7 +43,13 @@ impl From<ClientError> for Failure {
             text = format!("{text}: {source}");
             next = source.source();
         }
-        Self { exit: error.exit(), text, next: error.next() }
+        let is_expired =
+            matches!(&error, ClientError::Refused { reason, .. } if tls::TrustError::is_expiry(reason));
+        Self {
+            exit: error.exit(),
+            text,
+            next: if is_expired { Some(EXPIRED_HINT.into()) } else { error.next() },
+        }
     }
 }
 

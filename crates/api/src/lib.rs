@@ -43,7 +43,7 @@ pub use convert::{
 pub use cursor::InvalidCursor;
 pub use enum_names::{code, word};
 pub use exit::Exit;
-pub use failure::Failure;
+pub use failure::{Failure, RENEW_HOST_HINT, REPLACE_CA_HINT};
 pub use logs::{LogKey, LogPositions};
 pub use operation::Operation;
 pub use responses::{MaybeStale, Stale};

@@ -136,10 +136,8 @@ pub(crate) fn unverified_agents_error() -> Failure {
 
 fn load_certificate(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let next = "create a folder with ca.crt, tls.crt and tls.key: `deployinator ca person NAME`";
-    let replace =
-        "the fleet needs a new CA, and you need a certificate from it: see the guide's page on certificates";
     let credentials = Credentials::open(folder).map_err(|error| {
-        usage(Chain(&error).to_string(), if error.is_expired_ca() { replace } else { next })
+        usage(Chain(&error).to_string(), if error.is_expired_ca() { api::REPLACE_CA_HINT } else { next })
     })?;
     // Also trust the agent keys that this user has verified through AWS, which works during an AWS outage.
     let mut agents = pinned.to_vec();

@@ -15,7 +15,7 @@ use tls::{Authority, Kind, PublicKey};
 use crate::{
     Request, Session,
     facts::{Host, decode},
-    local::{CERTIFICATE_DAYS, LocalState, failed},
+    local::{LocalState, failed},
 };
 
 /// The file with which a person joins a fleet. It has no secret.
@@ -36,7 +36,13 @@ pub struct NewKey {
 
 impl NewKey {
     /// Creates a key on the host, next to its TLS `folder`, and signs it.
-    pub fn create(session: &Session, host: &Host, folder: &str, address: IpAddr) -> Result<Self, Failure> {
+    pub fn create(
+        session: &Session,
+        host: &Host,
+        folder: &str,
+        address: IpAddr,
+        days: u32,
+    ) -> Result<Self, Failure> {
         let authority =
             session.local.authority()?.with_addresses(address.to_string().parse().into_iter().collect());
         let report = session.run(&host.ssh, "create its key", &[Request::NewKey { folder }])?;
@@ -44,7 +50,7 @@ impl NewKey {
         let public = public.ok_or_else(|| {
             Failure::new(Exit::Failed, format!("{}: it sent no public key", host.ssh), None)
         })?;
-        let certificate = certify(&session.local, &authority, (Kind::Host, &host.name()), &public)?;
+        let certificate = certify(&session.local, &authority, (Kind::Host, &host.name()), &public, days)?;
         Ok(Self { public, certificate, folder: folder.to_owned() })
     }
 
@@ -85,9 +91,14 @@ pub fn people(local: &LocalState) -> Vec<(HostId, PublicKey)> {
 }
 
 /// Issues and stores a person's certificate. Returns the path of the invitation, unless the key is in the fleet's folder.
-pub fn invite(local: &LocalState, name: &HostId, key: &PublicKey) -> Result<Option<PathBuf>, Failure> {
+pub fn invite(
+    local: &LocalState,
+    name: &HostId,
+    key: &PublicKey,
+    days: u32,
+) -> Result<Option<PathBuf>, Failure> {
     let (authority, folder) = (local.authority()?, local.certificates(Kind::Person).join(name.as_str()));
-    let certificate = certify(local, &authority, (Kind::Person, name), key)?;
+    let certificate = certify(local, &authority, (Kind::Person, name), key, days)?;
     authority.store(&certificate, &folder).map_err(failed("write", &folder))?;
     if folder.join("tls.key").exists() {
         return Ok(None);
@@ -116,6 +127,7 @@ fn certify(
     authority: &Authority,
     (kind, name): (Kind, &HostId),
     key: &PublicKey,
+    days: u32,
 ) -> Result<String, Failure> {
-    authority.certify(kind, name, CERTIFICATE_DAYS, key).map_err(failed("sign with", &local.ca_folder()))
+    authority.certify(kind, name, days, key).map_err(failed("sign with", &local.ca_folder()))
 }

@@ -33,6 +33,11 @@ impl Host {
         !self.facts.files.0.contains_key(HOST_FILE) && self.facts.files.host().is_none()
     }
 
+    /// Whether it certainly has no state of an agent. An inspection looks only at the default state directory.
+    pub(crate) fn has_lost_state(&self) -> bool {
+        !self.facts.has_state && self.facts.files.value(&["agent", "state_dir"]).is_none()
+    }
+
     pub fn needs_programs(&self) -> bool {
         self.facts.version.is_none()
     }

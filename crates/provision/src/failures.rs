@@ -3,6 +3,10 @@
 use api::{Exit, Failure};
 use model::HostId;
 
+/// The advice for a fleet of which no host answers.
+pub const REBUILD_HINT: &str = "if all hosts are permanently gone, repeat your first setup command for one new host with \
+     `--rebuild`, and with `--from FILE` if you have a cluster backup";
+
 /// The advice for a host that SSH cannot reach.
 pub fn if_gone(name: &HostId) -> String {
     format!(

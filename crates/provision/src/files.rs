@@ -20,12 +20,16 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
 pub const UNIT_DIR: &str = "/etc/systemd/system";
-pub const UNITS: [(&str, &str); 2] = [
+/// Adds the drain at shutdown to an existing unit that lacks it. The unit is not replaced, because it may have been edited.
+pub const SHUTDOWN_DROP_IN: (&str, &str) =
+    ("deployinatord.service.d/10-shutdown.conf", include_str!("shutdown.conf"));
+pub const UNITS: [(&str, &str); 3] = [
     (
         "deployinator-services.service",
         include_str!("../../../packaging/systemd/deployinator-services.service"),
     ),
     ("deployinatord.service", include_str!("../../../packaging/systemd/deployinatord.service")),
+    SHUTDOWN_DROP_IN,
 ];
 
 /// A host's configuration files, by name.
@@ -56,6 +60,14 @@ impl ConfigFiles {
     pub fn state_dir(&self) -> String {
         let configured = self.value(&["agent", "state_dir"]);
         configured.as_ref().and_then(Value::as_str).unwrap_or(DEFAULT_STATE_DIR).to_owned()
+    }
+
+    /// The hosts of a static inventory.
+    pub fn listed_hosts(&self) -> Vec<HostId> {
+        match self.settings().map(|settings| settings.inventory) {
+            Ok(config::Inventory::Static { hosts }) => hosts.into_iter().map(|it| it.host).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// The files that a new host gets copies of.
@@ -260,6 +272,10 @@ pub fn service_key(name: &ServiceName) -> String {
     if name.as_str().contains('.') { format!("\"{name}\"") } else { name.to_string() }
 }
 
+pub fn person_file(name: &HostId) -> String {
+    format!("25-person-{name}.toml")
+}
+
 pub fn service_file(name: &ServiceName) -> String {
     format!("40-service-{name}.toml")
 }
@@ -338,6 +354,14 @@ fn checksum_line(body: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_drop_in_matches_the_packaged_unit() {
+        let (_, unit) = UNITS[1];
+        for line in SHUTDOWN_DROP_IN.1.lines() {
+            assert!(unit.lines().any(|it| it == line), "{line}");
+        }
+    }
 
     #[test]
     fn the_checksum_is_stable() {

@@ -18,6 +18,7 @@ mod network;
 pub mod options;
 mod packages;
 pub mod programs;
+pub mod replace_ca;
 mod request;
 pub mod saved_fleets;
 mod session;
@@ -25,7 +26,7 @@ pub mod setup;
 mod ssh;
 
 pub use self::{
-    failures::{collect_all, if_gone, incomplete, unchanged},
+    failures::{REBUILD_HINT, collect_all, if_gone, incomplete, unchanged},
     network::resolve,
     request::Request,
     session::{Frontend, Meter, Session},

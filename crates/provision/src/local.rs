@@ -21,6 +21,7 @@ use crate::{
 };
 
 const DEFAULT_FLEET: &str = "prod";
+const OTHER_NAME: &str = "to create a new fleet, give it another name: `--fleet NAME`";
 pub const RECORD_FILE: &str = "setup.json";
 pub const CERTIFICATE_DAYS: u32 = 365;
 
@@ -41,6 +42,18 @@ pub struct Record {
     /// The last `--ssh-config`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ssh_config: Option<PathBuf>,
+    /// The certificate of the new CA, until `ca replace` has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_ca: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<Rebuild>,
+}
+
+/// An unfinished `setup --rebuild`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The cluster that the backup replaces. Once another one answers, the backup is restored.
+    pub empty_cluster: Option<String>,
 }
 
 impl Record {
@@ -52,6 +65,8 @@ impl Record {
             pending_grants: Vec::new(),
             pending_policies: Vec::new(),
             ssh_config: None,
+            pending_ca: None,
+            rebuild: None,
         }
     }
 }
@@ -76,15 +91,21 @@ impl LocalState {
     /// Opens the named fleet, or the default one. With `read_only`, nothing is created.
     pub fn open(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
         let name = fleet_name(&fleets, name)?;
-        let next = "to create a new fleet, give it another name: `--fleet NAME`";
-        let fleet = name
-            .parse()
-            .map_err(|_| Failure::new(Exit::Usage, format!("invalid fleet name {name:?}"), Some(next)))?;
+        let file = fleets.setup_folder(&name).join(RECORD_FILE);
+        if !file.exists() && fleets.names()?.contains(&name) {
+            return Err(missing(&name, &file, OTHER_NAME));
+        }
+        Self::open_any(fleets, Some(&name), read_only)
+    }
+
+    /// Like [`Self::open`], but also accepts a saved fleet that has no folder.
+    pub fn open_any(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
+        let name = fleet_name(&fleets, name)?;
+        let fleet = name.parse().map_err(|_| {
+            Failure::new(Exit::Usage, format!("invalid fleet name {name:?}"), Some(OTHER_NAME))
+        })?;
         let folder = fleets.setup_folder(&name);
         let file = folder.join(RECORD_FILE);
-        if !file.exists() && fleets.names()?.contains(&name) {
-            return Err(missing(&name, &file, next));
-        }
         let lock = (!read_only).then(|| lock(&folder)).transpose()?;
         let record = match fs::read(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => Record::new(user_name()),
@@ -179,6 +200,19 @@ impl LocalState {
         Some(tls::Credentials::open(Path::new(&self.saved_fleet().ok()?.tls?)).ok()?.name().own)
     }
 
+    /// The user's name for a new admin role. After a takeover, it differs from that of the first admin.
+    pub(crate) fn own_admin(&self) -> HostId {
+        self.own_name().and_then(|name| name.parse().ok()).unwrap_or_else(|| self.record.admin.clone())
+    }
+
+    /// The fleet's name on its hosts. This machine may have saved it under another.
+    pub(crate) fn certified_name(&self) -> Result<HostId, Failure> {
+        let uri = self.authority()?.name(Kind::Host, &self.fleet).fleet;
+        let name =
+            uri.strip_prefix("spiffe://").filter(|name| !name.eq_ignore_ascii_case(self.fleet.as_str()));
+        Ok(name.and_then(|name| name.parse().ok()).unwrap_or_else(|| self.fleet.clone()))
+    }
+
     /// Deletes a certificate, and its key if that is here.
     pub fn forget(&self, kind: Kind, name: &HostId) -> Result<(), Failure> {
         let folder = self.certificates(kind).join(name.as_str());
@@ -198,11 +232,12 @@ impl LocalState {
     pub fn authority(&self) -> Result<Authority, Failure> {
         let folder = self.ca_folder();
         let authority = Authority::open(&folder).map_err(|error| {
-            let next = "certificates need the CA's key: if you keep ca.key offline, put it back for this run";
+            let next = "certificates need the CA's key: if you keep ca.key offline, put it back for this run. \
+                        If it is lost: `deployinator ca replace`";
             Failure::new(Exit::Usage, Chain(&error).to_string(), Some(next))
         })?;
         if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
-            let next = "replace it, as the guide's page on certificates describes";
+            let next = "replace it: `deployinator ca replace`";
             return Err(Failure::new(
                 Exit::Usage,
                 format!("the CA in {} {expiry}", folder.display()),
@@ -215,22 +250,72 @@ impl LocalState {
     /// Creates the CA and the user's certificate, unless they exist.
     pub fn initialize(&self) -> Result<(), Failure> {
         self.save()?;
-        let (ca, admin) = (self.ca_folder(), self.admin_folder());
-        if !ca.exists() {
-            // An interruption must not leave a key without its certificate.
-            let draft = tempfile::tempdir_in(&self.folder).map_err(failed("create", &ca))?;
-            Authority::new(&self.fleet)
-                .and_then(|new| new.write(draft.path()))
-                .map_err(failed("create", &ca))?;
-            fs::rename(draft.keep(), &ca)
-                .and_then(|()| atomicfile::sync_parent(&ca))
-                .map_err(failed("create", &ca))?;
+        if !self.ca_folder().exists() {
+            self.create_ca(&self.fleet)?;
         }
+        let admin = self.admin_folder();
         if self.record.hosts.is_empty() && !admin.join("tls.crt").exists() {
             let issued = self.authority()?.issue(Kind::Person, &self.record.admin, CERTIFICATE_DAYS, &admin);
             issued.map_err(failed("create", &admin))?;
         }
         Ok(())
+    }
+
+    fn create_ca(&self, fleet: &HostId) -> Result<(), Failure> {
+        let ca = self.ca_folder();
+        // An interruption must not leave a key without its certificate.
+        let draft = tempfile::tempdir_in(&self.folder).map_err(failed("create", &ca))?;
+        Authority::new(fleet).and_then(|new| new.write(draft.path())).map_err(failed("create", &ca))?;
+        fs::rename(draft.keep(), &ca)
+            .and_then(|()| atomicfile::sync_parent(&ca))
+            .map_err(failed("create", &ca))
+    }
+
+    /// Refuses a saved fleet of this name that does not trust this CA, unless an interrupted `ca replace` has saved it.
+    pub(crate) fn check_saved_fleet(&self, ca: &str) -> Result<(), Failure> {
+        if self.saved_fleet()?.tls.is_some_and(|tls| Path::new(&tls).starts_with(&self.folder)) {
+            return Ok(());
+        }
+        self.fleets.replaceable(self.fleet.as_str(), ca, "add `--fleet NAME`").map(drop)
+    }
+
+    /// Creates a new CA, unless an interrupted run has done so.
+    pub(crate) fn begin_ca_replacement(&mut self, fleet: &HostId) -> Result<(), Failure> {
+        if self.authority().is_ok_and(|ca| Some(ca.certificate()) == self.record.pending_ca.as_deref()) {
+            return Ok(());
+        }
+        if self.ca_folder().exists() {
+            self.set_aside(&self.ca_folder())?;
+        }
+        self.create_ca(fleet)?;
+        self.record.pending_ca = Some(self.authority()?.certificate().to_owned());
+        self.save()
+    }
+
+    /// Gives the admin a new key. The people of the old CA are set aside, so that `ca renew` cannot sign a stolen key.
+    pub(crate) fn replace_people(&mut self, admin: &HostId) -> Result<(), Failure> {
+        let authority = self.authority()?;
+        self.record.admin = admin.clone();
+        self.save()?;
+        for person in fs::read_dir(self.certificates(Kind::Person)).into_iter().flatten().flatten() {
+            if !fs::read_to_string(person.path().join("ca.crt")).is_ok_and(|ca| ca == authority.certificate())
+            {
+                self.set_aside(&person.path())?;
+            }
+        }
+        let folder = self.admin_folder();
+        authority.issue(Kind::Person, admin, CERTIFICATE_DAYS, &folder).map_err(failed("create", &folder))?;
+        let saved = SavedFleet { tls: Some(folder.display().to_string()), ..self.saved_fleet()? };
+        self.fleets.add(self.fleet.as_str(), &saved)
+    }
+
+    /// Moves a folder into `replaced`, because its key may have other uses.
+    fn set_aside(&self, path: &Path) -> Result<(), Failure> {
+        let replaced = self.folder.join("replaced");
+        fs::create_dir_all(&replaced)
+            .and_then(|()| tempfile::Builder::new().prefix("").tempdir_in(&replaced))
+            .and_then(|unique| fs::rename(path, unique.keep().join(path.file_name().unwrap_or_default())))
+            .map_err(failed("move", path))
     }
 }
 
@@ -251,7 +336,8 @@ fn fleet_name(fleets: &Fleets, name: Option<&str>) -> Result<String, Failure> {
 fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
     let text = format!("fleet {name} was not set up from this machine: {} is missing", file.display());
     let next = format!(
-        "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; {otherwise}"
+        "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; \
+         if that folder is lost: `deployinator ca replace USER@HOST...`; {otherwise}"
     );
     Failure::new(Exit::Rejected, text, Some(&next))
 }
@@ -321,6 +407,25 @@ mod tests {
         let mut local = LocalState::open(fleets(), Some("new"), false).unwrap();
         local.save_hosts(hosts(&["h1"]), &[]).unwrap();
         assert_eq!((fleets().default_name(), local.is_default()), (Ok(Some("old".into())), Ok(false)));
+    }
+
+    #[test]
+    fn a_replacement_keeps_its_ca_when_resumed_and_reuses_no_key() {
+        let home = tempfile::tempdir().unwrap();
+        let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
+        local.initialize().unwrap();
+        local.save_hosts(hosts(&["h1"]), &[]).unwrap();
+        let state = |local: &LocalState| (local.ca_certificate(), crate::certificates::people(local));
+        let old = state(&local);
+        let mut replace = || {
+            local.begin_ca_replacement(&local.fleet.clone()).unwrap();
+            local.replace_people(&local.own_admin()).unwrap();
+            state(&local)
+        };
+        let new = replace();
+        assert!(new.0 != old.0 && new.1 != old.1);
+        assert_eq!(replace(), new);
+        assert_eq!(fs::read_dir(local.folder.join("replaced")).unwrap().count(), 2);
     }
 
     #[test]

@@ -60,6 +60,13 @@ pub struct Setup {
     /// of a release's tarballs and SHA256SUMS. Default: the folder of this program.
     #[arg(long, value_name = "FOLDER")]
     pub programs: Option<PathBuf>,
+    /// Build the fleet again on one new HOST, with its name and CA. This confirms that all of its hosts are permanently
+    /// gone.
+    #[arg(long, requires = "hosts", requires = "service")]
+    pub rebuild: bool,
+    /// With --rebuild, restore this file from `cluster backup`.
+    #[arg(long, value_name = "FILE", requires = "rebuild")]
+    pub from: Option<PathBuf>,
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
@@ -95,6 +102,24 @@ pub struct Https {
     /// Remove the service's domains from Caddy, and its balancer from the hosts.
     #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
     pub no_domain: bool,
+}
+
+#[derive(Debug, Default, Args)]
+pub struct ReplaceCa {
+    /// All hosts of the fleet, as you pass them to ssh. Those that this machine has set up can be omitted.
+    #[arg(value_name = "HOST")]
+    pub hosts: Vec<Destination>,
+    /// Name under which you become an admin. Default: your name in the fleet, or else $USER.
+    #[arg(long, value_name = "NAME")]
+    pub admin: Option<HostId>,
+    /// Lost host to leave out. Can be repeated. The command exits with 1 until you have removed it from the fleet.
+    #[arg(long, value_name = "NAME")]
+    pub without: Vec<HostId>,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub ssh: SshArgs,
 }
 
 /// The value of `--acme-directory` that selects Caddy's own CAs.

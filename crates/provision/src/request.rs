@@ -10,6 +10,10 @@ use crate::{files::HOST_FILE, options::Domain};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request<'a> {
     Inspect,
+    /// Reports the JSON of `cluster show`, if the agent answers.
+    ShowCluster {
+        socket: String,
+    },
     /// Reports the path if it is a regular file.
     FindFile(&'a str),
     /// Replaces a file atomically.
@@ -41,6 +45,8 @@ pub enum Request<'a> {
     },
     /// Enables and starts the agent.
     Activate,
+    /// Makes systemd read the unit files again. Restarts nothing.
+    ReloadUnits,
     InspectPrograms,
     /// Copies a program to the temporary folder.
     Stage {
@@ -133,6 +139,7 @@ impl<'a> Request<'a> {
         let words = |addresses: &[SocketAddr]| addresses.iter().map(word).collect::<Vec<_>>().join(" ");
         match self {
             Self::Inspect => line("inspect", ""),
+            Self::ShowCluster { socket } => line("show-cluster", socket),
             Self::FindFile(path) => line("find-file", path),
             Self::Write { path, .. } => line("write", path),
             Self::Remove(path) => line("remove", path),
@@ -146,6 +153,7 @@ impl<'a> Request<'a> {
             Self::NewKey { folder } => line("new-key", folder),
             Self::InstallKey { folder } => line("install-key", folder),
             Self::Refresh { socket } => line("refresh", socket.as_deref().unwrap_or_default()),
+            Self::ReloadUnits => line("reload-units", ""),
             Self::Activate => line("activate", ""),
             Self::InspectPrograms => line("inspect-programs", ""),
             Self::Stage { name, .. } => line("stage", name),

@@ -172,7 +172,7 @@ impl Fleets {
             return Ok(Some(saved));
         }
         let next = format!(
-            "to save this one under another name, {rename}; or remove the other: `deployinator fleets remove {name}`"
+            "to save this one under another name, {rename}; or if the fleet has a new CA, first forget the old entry: `deployinator fleets remove {name}`"
         );
         Err(Failure::new(Exit::Rejected, format!("you have another fleet named {name}"), Some(&next)))
     }

@@ -8,10 +8,11 @@ use std::{
 };
 
 use api::{Client, Exit, Failure};
+use config::Settings;
 use model::HostId;
 
 use crate::{
-    HostError, Report, Request, cluster, collect_all,
+    HostError, REBUILD_HINT, Report, Request, cluster, collect_all,
     facts::{Facts, Host},
     if_gone, join,
     local::{LocalState, RecordedHost, failed},
@@ -51,7 +52,8 @@ pub struct Session {
 }
 
 impl Session {
-    pub async fn open(
+    /// A session that has not contacted the cluster.
+    pub fn new(
         frontend: Box<dyn Frontend>,
         mut local: LocalState,
         args: &SshArgs,
@@ -68,7 +70,7 @@ impl Session {
                 file.display()
             ));
         }
-        let mut session = Self {
+        Ok(Self {
             client: Client::new(Vec::new()),
             has_new_ssh_config: Cell::new(!args.dry_run && local.record.ssh_config != remembered),
             local,
@@ -76,13 +78,22 @@ impl Session {
             frontend,
             ssh: Ssh::new(config),
             extra_agents,
-        };
-        if !session.local.record.hosts.is_empty() {
-            session.connect().await?;
-            session.members = cluster::members(&session.client).await;
+        })
+    }
+
+    /// Asks the cluster for its hosts, if the fleet has any.
+    pub async fn with_cluster(mut self) -> Result<Self, Failure> {
+        if self.local.record.pending_ca.is_some() {
+            self.warn(
+                "the replacement of the fleet's CA is unfinished; resume it: `deployinator ca replace`",
+            );
         }
-        session.local.record.formed |= session.members.is_ok();
-        Ok(session)
+        if !self.local.record.hosts.is_empty() {
+            self.connect().await?;
+            self.members = cluster::members(&self.client).await;
+        }
+        self.local.record.formed |= self.members.is_ok();
+        Ok(self)
     }
 
     /// Builds the client from the saved fleet, as the user's next command will.
@@ -148,7 +159,9 @@ impl Session {
                 let remedy = if self.members.is_ok() {
                     if_gone(name)
                 } else {
-                    "if the whole fleet is gone, create another: `--fleet NAME`".to_owned()
+                    format!(
+                        "if another host is left, `deployinator status` shows the way back; {REBUILD_HINT}"
+                    )
                 };
                 let next = failure.next.into_iter().chain([remedy]).collect::<Vec<_>>().join("; ");
                 Failure { next: Some(next), ..failure }
@@ -186,7 +199,14 @@ impl Session {
         let (hosts, ca) = (self.inspect_recorded(&selected)?, self.local.ca_certificate()?);
         collect_all(hosts.into_iter().zip(&selected).map(|(host, RecordedHost { name, .. })| {
             if host.is_new() || host.is_foreign(ca.as_deref()) || host.name() != *name {
-                let next = format!("if {name} is gone: `deployinator hosts remove {name} --reason WHY`");
+                let next = match self.members {
+                    Ok(_) => format!("if {name} is gone: `deployinator hosts remove {name} --reason WHY`"),
+                    Err(_) if host.is_new() => REBUILD_HINT.to_owned(),
+                    Err(_) => {
+                        "if another admin has replaced the CA, ask them for a copy of the fleet's folder"
+                            .to_owned()
+                    }
+                };
                 return Err(host.refusal(&format!("it is no longer the host {name} of this fleet"), &next));
             }
             Ok(host)
@@ -198,6 +218,25 @@ impl Session {
         let mut addresses = resolve(&self.ssh.hostname(&host.ssh).unwrap_or_default()).await;
         addresses.extend(host.facts.ips());
         addresses
+    }
+
+    /// The name or address at which this machine reaches the agent's port.
+    pub(crate) fn agent_hostname(&self, host: &Host, settings: &Settings) -> String {
+        let agent = &settings.agent;
+        // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
+        let is_at_ssh_address =
+            agent.listen.ip().is_unspecified() || host.facts.ssh_address == Some(agent.advertise.ip());
+        let hostname = is_at_ssh_address.then(|| self.ssh.hostname(&host.ssh)).flatten();
+        hostname.unwrap_or_else(|| agent.advertise.ip().to_string())
+    }
+
+    /// The same with the port, in the format of `--agent`.
+    pub(crate) fn agent_address(&self, host: &Host, settings: &Settings) -> String {
+        let port = settings.agent.advertise.port();
+        match self.agent_hostname(host, settings) {
+            ipv6 if ipv6.contains(':') => format!("[{ipv6}]:{port}"),
+            hostname => format!("{hostname}:{port}"),
+        }
     }
 
     /// The socket of the host's agent, unless that may have no cluster to rejoin after a restart.

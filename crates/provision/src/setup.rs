@@ -7,12 +7,14 @@ mod firewalls;
 mod https;
 mod plan;
 mod readiness;
+mod rebuild;
 mod summary;
 mod survey;
 
 use std::time::Duration;
 
 use api::{Exit, Failure, v1::StatusResponse};
+use model::HostId;
 
 pub use self::summary::Summary;
 use self::{
@@ -35,6 +37,9 @@ pub fn check_options(args: &Setup) -> Result<(), Failure> {
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
         return usage("--address needs one address for each host", "list them in the order of the hosts");
     }
+    if args.rebuild && args.hosts.len() != 1 {
+        return usage("--rebuild takes one host", "add the others afterwards: `deployinator setup HOST...`");
+    }
     if args.port.is_some() && args.service.len() > 1 {
         return usage(
             "--port is for one service",
@@ -56,8 +61,25 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     if is_new && args.service.is_empty() {
         return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
     }
+    if is_new && args.rebuild {
+        let text = format!("this machine has no fleet {} to rebuild", session.local.fleet);
+        return usage(&text, "select it with `--fleet NAME`; or omit --rebuild, to create it with a new CA");
+    }
+    if session.local.record.rebuild.is_some() && !args.rebuild {
+        let record = &mut session.local.record;
+        if record.hosts.len() == 1 {
+            return usage(
+                "the rebuild of this fleet is unfinished",
+                "repeat the command that had `--rebuild`",
+            );
+        }
+        // The old hosts are still recorded, so the rebuild has started no agent.
+        record.rebuild = None;
+        record.formed = true;
+    }
     let kind = if is_new { "new" } else { "existing" };
     session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
+    let backup = if args.rebuild { rebuild::begin(session, args).await.map_err(unchanged)? } else { None };
     let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
     let plan = prepare(session, args, &mut inputs).await.map_err(|failure| {
         match inputs.findings.has_opened_ports {
@@ -70,10 +92,14 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     if args.ssh.dry_run {
         return Ok(summary::dry_run(&session.local, args, &plan));
     }
-    let mut sites = apply::run(session, args, &plan, operator).await?;
+    let mut sites = apply::run(session, args, &plan, backup.as_ref(), operator).await?;
     readiness::check(session, args, &plan, &inputs.findings).await?;
     sites.extend(inputs.findings.closed_ports);
-    Ok(summary::ready(&session.local, &plan, sites, args.service.first()))
+    let mut summary = summary::ready(&session.local, &plan, sites, args.service.first());
+    if args.rebuild {
+        rebuild::finish(session, args, &mut summary).await?;
+    }
+    Ok(summary)
 }
 
 /// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
@@ -84,7 +110,7 @@ pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>
     let updated = async {
         let mut inputs = Inputs::gather(session, &args).await?;
         let plan = prepare(session, &args, &mut inputs).await?;
-        apply::run(session, &args, &plan, operator).await?;
+        apply::run(session, &args, &plan, None, operator).await?;
         for gap in plan.without_front.iter().map(readiness::without_front) {
             session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
         }
@@ -100,6 +126,7 @@ fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
 
 /// The facts from which a plan is made.
 struct Inputs {
+    fleet: HostId,
     hosts: Vec<Host>,
     programs: Programs,
     ca: Option<String>,
@@ -122,13 +149,14 @@ impl Inputs {
             Ok(_) => session.client.status(None).await?,
             Err(_) => StatusResponse::default(),
         };
-        Ok(Self { hosts, programs, ca, request, status, findings: Findings::default() })
+        let fleet = if args.rebuild { session.local.certified_name()? } else { session.local.fleet.clone() };
+        Ok(Self { fleet, hosts, programs, ca, request, status, findings: Findings::default() })
     }
 
     fn plan(&self, session: &Session, args: &Setup) -> Result<Plan, Failure> {
         let planner = Planner {
             args,
-            fleet: &session.local.fleet,
+            fleet: &self.fleet,
             record: &session.local.record,
             ca: self.ca.as_deref(),
             members: session.members.as_deref().ok(),
@@ -202,7 +230,7 @@ fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
     let named = args.hosts.iter().enumerate();
     let mut hosts =
         collect_all(named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied())))?;
-    let mut others = session.current_hosts();
+    let mut others = if args.rebuild { Vec::new() } else { session.current_hosts() };
     others.retain(|other| hosts.iter().all(|host| host.name() != other.name));
     let others = session.inspect_recorded(&others)?;
     // The user may have stopped the agent on purpose, so do not start it implicitly.

@@ -22,6 +22,7 @@ mod runner;
 mod scale_in;
 mod setup;
 mod shared_budget;
+mod small_fleets;
 mod strangers;
 mod system;
 mod tutorial;

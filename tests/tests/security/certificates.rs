@@ -7,6 +7,7 @@ use demo::trust;
 use tests::{OneDaemon, Stage, done, ends_with, within};
 
 use super::started;
+use crate::notifications::receiver::Receiver;
 
 fn using(folder: &Path) -> [(String, String); 1] {
     [("DEPLOYINATOR_TLS".into(), folder.display().to_string())]
@@ -48,6 +49,7 @@ async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out(
             .await?
             .contains("warning: your certificate expires")
     );
+    ends_with(&stage, &admin, 1, "whoami", (0, "warning: the certificate of h2 expires")).await?;
     let checked = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config).checks().await?;
     ensure!(checked.code == 0 && checked.said.contains("transport.tls expires"), "{checked:?}");
 
@@ -79,17 +81,19 @@ async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn status_names_a_host_whose_certificate_has_expired_and_a_ca_that_will() -> Result<()> {
-    let stage = Stage::headless(3, "")?;
+    let receiver = Receiver::up(|_, _| Some(200))?;
+    let stage = Stage::headless(3, &receiver.webhook("team"))?;
     let (now, day) = (std::time::SystemTime::now(), std::time::Duration::from_secs(24 * 60 * 60));
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
     (params.is_ca, params.not_after) =
-        (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), (now + day).into());
+        (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), (now + 179 * day).into());
     let bundle = params.self_signed(&key)?.pem() + &fs::read_to_string(stage.dir().join("h1.tls/ca.crt"))?;
     for folder in ["h1.tls", "h2.tls", "h3.tls"] {
         fs::write(stage.dir().join(folder).join("ca.crt"), &bundle)?;
     }
     let mut stage = started(stage).await?;
     tests::says(&stage, "status", "h1, h2, h3: its CA expires on").await?;
+    ensure!(receiver.gets("CA expires on").await?.text.contains("deployinator ca replace"));
 
     stage.fleet.stop(2).await?;
     let (own, mut expired) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
@@ -101,5 +105,9 @@ async fn status_names_a_host_whose_certificate_has_expired_and_a_ca_that_will() 
     )?;
     fs::write(stage.dir().join("h3.tls/tls.key"), own.serialize_pem())?;
     stage.fleet.start(2)?;
-    tests::says(&stage, "status", "h3: its certificate expired on").await.map(drop)
+    tests::says(&stage, "status", "h3: its certificate expired on").await?;
+    // In the first call the agent's certificate has expired, and in the second the caller's.
+    let hint = (5, "an admin renews all certificates: `deployinator");
+    ends_with(&stage, &using(&stage.dir().join("h1.tls")), 2, "status", hint).await?;
+    ends_with(&stage, &using(&stage.dir().join("h3.tls")), 0, "status", hint).await.map(drop)
 }

@@ -26,6 +26,7 @@ use tower_service::Service;
 
 use crate::{
     credentials::{Credentials, Loaded},
+    expiry::Expiry,
     handshake::{self, BY_CA, BY_KEY, HTTP2},
     introduction::{Introduction, IntroductionError, Side},
     key::{Key, key_of},
@@ -175,7 +176,13 @@ impl Connector {
         match trust::name(&[], chain, None, "", now) {
             _ if self.credentials.pinned.contains(&key) => Ok(()),
             Err(TrustError::NoUniqueName(names)) if names.is_empty() => Err(TrustError::OnlyKey(key)),
-            _ => self.check_wanted(trust_store.verify_server(chain, now)?),
+            _ => {
+                let name = trust_store.verify_server(chain, now)?;
+                if let Some((expiry, host)) = chain.iter().filter_map(Expiry::of).min().zip(name.host()) {
+                    self.credentials.note_agent(expiry, host);
+                }
+                self.check_wanted(name)
+            }
         }
     }
 

@@ -86,6 +86,7 @@ pub struct Credentials {
     /// Agent keys that the user has pinned.
     pub(crate) pinned: Arc<[KeyId]>,
     loaded: Arc<RwLock<Arc<Loaded>>>,
+    expiring_agent: Arc<RwLock<Option<(Expiry, HostId)>>>,
 }
 
 /// A snapshot of the credential files.
@@ -118,7 +119,12 @@ impl Credentials {
     pub fn new(sources: Sources) -> Result<Self, FilesError> {
         let own = sources.own.as_ref().map(|own| Key::own(&own.file)).transpose()?;
         let loaded = Arc::new(RwLock::new(Arc::new(sources.load(own)?)));
-        Ok(Self { sources: Arc::new(sources), pinned: Arc::default(), loaded })
+        Ok(Self {
+            sources: Arc::new(sources),
+            pinned: Arc::default(),
+            loaded,
+            expiring_agent: Arc::default(),
+        })
     }
 
     /// Pins these agent keys, which are then trusted as hosts of the fleet without verification.
@@ -158,10 +164,19 @@ impl Credentials {
     /// The certificate and CA expiry dates that fall within the warning period.
     #[must_use]
     pub fn expiries(&self) -> Expiries {
-        let Expiries { certificate, ca } = self.snapshot().expiries;
-        Expiries {
-            certificate: certificate.filter(|expiry| expiry.is_near()),
-            ca: ca.filter(|expiry| expiry.is_near()),
+        self.snapshot().expiries.near()
+    }
+
+    /// Of the agents that were called with these credentials, the one whose certificate expires first, if that is soon.
+    #[must_use]
+    pub fn expiring_agent(&self) -> Option<(Expiry, HostId)> {
+        self.expiring_agent.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn note_agent(&self, expiry: Expiry, host: HostId) {
+        if expiry.is_near() {
+            let mut first = self.expiring_agent.write().unwrap_or_else(PoisonError::into_inner);
+            *first = first.take().into_iter().chain([(expiry, host)]).min();
         }
     }
 

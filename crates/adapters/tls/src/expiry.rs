@@ -10,6 +10,8 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
 /// How long before an expiry the warnings begin.
 pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// The same for a CA, whose replacement needs a new certificate for everyone.
+pub const CA_WARNING_PERIOD: Duration = Duration::from_secs(180 * 24 * 60 * 60);
 
 /// The end of a certificate's validity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +24,17 @@ pub struct Expiries {
     pub certificate: Option<Expiry>,
     /// The earliest expiry of a trusted CA.
     pub ca: Option<Expiry>,
+}
+
+impl Expiries {
+    /// Only the dates that have passed or are within their warning periods.
+    #[must_use]
+    pub fn near(self) -> Self {
+        Self {
+            certificate: self.certificate.filter(|expiry| expiry.is_near()),
+            ca: self.ca.filter(|expiry| expiry.0 < SystemTime::now() + CA_WARNING_PERIOD),
+        }
+    }
 }
 
 impl Expiry {

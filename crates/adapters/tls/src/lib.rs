@@ -34,7 +34,7 @@ pub use authority::{Address, Authority, AuthorityError, Issued};
 pub use book::{Book, Entry, Excerpt, wall_time};
 pub use connect::{ConnectError, Connector, certified_key_at, key_at};
 pub use credentials::{Credentials, OwnKey, Renewal, Sources};
-pub use expiry::{Expiries, Expiry, WARNING_PERIOD};
+pub use expiry::{CA_WARNING_PERIOD, Expiries, Expiry, WARNING_PERIOD};
 pub use files::{FilesError, ca_warning, check_ca};
 pub use introduction::{Answer, Binding, Notary, Proof, audience};
 pub use key::Purpose;

@@ -17,12 +17,14 @@ use crate::name::{Kind, Name, without_scheme};
 /// The error message for a file in which all CAs have expired.
 pub(crate) const CA_EXPIRED: &str = "contains a CA that has expired";
 
+const EXPIRED: &str = "its certificate expired at";
+
 /// The reason why a peer is not trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TrustError {
     #[error("it shows no certificate")]
     Missing,
-    #[error("its certificate expired at {0}")]
+    #[error("{EXPIRED} {0}")]
     Expired(CertificateTime),
     /// The certificate is not yet valid, usually because a clock is wrong.
     #[error("its certificate is not valid before {begins}, and it is {now} here")]
@@ -66,6 +68,14 @@ pub enum TrustError {
     /// The certificate cannot be parsed, or is otherwise invalid.
     #[error("its certificate is of no use: {0}")]
     Malformed(String),
+}
+
+impl TrustError {
+    /// Whether the message reports [`Self::Expired`]. Agents send the reason for a refusal only as text.
+    #[must_use]
+    pub fn is_expiry(message: &str) -> bool {
+        message.contains(EXPIRED)
+    }
 }
 
 fn listed(names: &[String]) -> String {

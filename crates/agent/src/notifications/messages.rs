@@ -196,7 +196,7 @@ fn with_others(text: &str, others: usize) -> String {
 }
 
 /// A few short lines without control characters or tokens.
-fn lines(texts: impl IntoIterator<Item = String>) -> Vec<String> {
+pub(super) fn lines(texts: impl IntoIterator<Item = String>) -> Vec<String> {
     let shorten = |text: String| {
         let line = neutral(&redact(&text)).into_owned();
         let end = line.floor_char_boundary(MAX_LINE_BYTES);

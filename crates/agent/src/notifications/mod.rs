@@ -4,6 +4,7 @@
 
 mod delivery;
 mod endpoint;
+mod expiry;
 mod formats;
 mod messages;
 mod problems;

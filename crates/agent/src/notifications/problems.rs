@@ -8,7 +8,7 @@ use std::{
 use api::{Condition, v1};
 use model::{
     RolloutId, ServiceName, Timestamp,
-    fleet::{Outbox, OutboxChange, Problem},
+    fleet::{Message, Outbox, OutboxChange, Problem},
 };
 
 use super::messages;
@@ -40,9 +40,11 @@ impl Tracker {
         self.absent_since.clear();
     }
 
+    /// `warnings` are problems of the whole fleet. The outbox needs a service for each, so they count as the system's.
     pub(super) fn observe(
         &mut self,
         status: &v1::StatusResponse,
+        warnings: &BTreeMap<Problem, Message>,
         outbox: &Outbox,
         now: Timestamp,
     ) -> Vec<OutboxChange> {
@@ -50,7 +52,8 @@ impl Tracker {
             status.with_system().filter_map(|it| Some((it.service.parse().ok()?, it))).collect();
         let open: BTreeSet<_> =
             outbox.targets.values().flat_map(|target| target.open.iter().cloned()).collect();
-        let mut present = BTreeSet::new();
+        let mut present: BTreeSet<_> =
+            warnings.keys().map(|problem| (ServiceName::system(), problem.clone())).collect();
         for (name, service) in &services {
             let down = (name.clone(), Problem::Down);
             if is_down(service, open.contains(&down) || self.present_since.contains_key(&down)) {
@@ -66,10 +69,11 @@ impl Tracker {
             return Vec::new();
         }
         let mut changes = Vec::new();
-        for ((service, problems), to) in self.due(outbox, now) {
-            let message = match problems.contains(&Problem::Down) {
-                true => messages::down(&service, services[&service]),
-                false => messages::needs_person(&service, services[&service]),
+        for ((service, problems), to) in self.due(warnings, outbox, now) {
+            let message = match problems.first().and_then(|problem| warnings.get(problem)) {
+                Some(warning) => warning.clone(),
+                None if problems.contains(&Problem::Down) => messages::down(&service, services[&service]),
+                None => messages::needs_person(&service, services[&service]),
             };
             changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });
         }
@@ -86,6 +90,7 @@ impl Tracker {
     /// The problems of each message that is due, with its targets. A service's holds share one message.
     fn due(
         &self,
+        warnings: &BTreeMap<Problem, Message>,
         outbox: &Outbox,
         now: Timestamp,
     ) -> BTreeMap<(ServiceName, BTreeSet<Problem>), BTreeSet<String>> {
@@ -95,7 +100,8 @@ impl Tracker {
             for (key @ (service, problem), since) in &self.present_since {
                 let has_lasted = target.subscription.after_ms <= api::millis(now.since(*since));
                 if has_lasted && target.subscription.covers(problem) && !target.open.contains(key) {
-                    groups.entry((service, *problem == Problem::Down)).or_default().insert(problem.clone());
+                    let is_alone = *problem == Problem::Down || warnings.contains_key(problem);
+                    groups.entry((service, is_alone.then_some(problem))).or_default().insert(problem.clone());
                 }
             }
             for ((service, _), problems) in groups {
@@ -154,6 +160,7 @@ mod tests {
         for word in words.split('+') {
             match word {
                 "ok" => (),
+                _ if word.contains('=') => (),
                 "out" => host.set_availability(v1::Availability::Out),
                 "probing" => {
                     host.change =
@@ -174,6 +181,17 @@ mod tests {
         v1::StatusResponse { services: vec![service], ..Default::default() }
     }
 
+    /// `host=20` and `ca=20` are certificates with 20 days left.
+    fn warnings(words: &str) -> BTreeMap<Problem, Message> {
+        let now = std::time::UNIX_EPOCH;
+        let expiry = |prefix: &str| {
+            let days: u64 = words.split('+').find_map(|word| word.strip_prefix(prefix))?.parse().ok()?;
+            Some(tls::Expiry(now + Duration::from_secs(days * 86_400)))
+        };
+        let expiries = tls::Expiries { certificate: expiry("host="), ca: expiry("ca=") };
+        crate::notifications::expiry::warnings(&[("h1".parse().unwrap(), expiries)], now)
+    }
+
     fn apply(fleet: &mut Fleet, change: OutboxChange) {
         let (sequence, act) = (fleet.revision.0 + 1, Act::Outbox(change));
         fleet.apply(Revision(sequence), &Command { proposer: "h1/x".into(), sequence, at: WallTime(0), act });
@@ -188,12 +206,27 @@ mod tests {
         for term in script.split(" | ") {
             let mut tracker = Tracker::new(Duration::from_secs(1));
             for (second, words) in (0..).zip(term.split(' ')) {
-                for change in tracker.observe(&status(words), &fleet.outbox, Timestamp(second * 1000)) {
+                for change in
+                    tracker.observe(&status(words), &warnings(words), &fleet.outbox, Timestamp(second * 1000))
+                {
                     apply(&mut fleet, change);
                 }
             }
         }
         fleet.outbox.pending("a").map(|it| it.message.kind.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn an_expiry_is_reported_once_with_reminders() {
+        for (script, messages) in [
+            ("ok host=29 host=28 | ok host=27 host=26", 1),
+            ("ok host=29 host=6 host=5", 2),
+            ("ok ca=179 ca=100 ca=29 ca=6", 3),
+            ("ok host=29+ca=179+halted", 3),
+            ("ok host=29 ok ok ok host=29", 2),
+        ] {
+            assert_eq!(sent(0, script).matches("needs_person").count(), messages, "{script}");
+        }
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! The leader's task that writes targets and messages to the outbox.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use config::{Notify, NotifyEvent};
 use host::clock;
 use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
-use super::{commit, messages, problems::Tracker};
+use super::{commit, expiry, messages, problems::Tracker};
 use crate::{cluster::link::Link, context::Context, status::fleet_status, tasks::Task};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,12 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
         let interval = status_interval(&fleet());
         if let Some(interval) = interval.filter(|_| status_due <= clock::now()) {
             match fleet_status(context, link).await {
-                Some(status) => changes.extend(tracker.observe(&status, &fleet().outbox, clock::now())),
+                Some(status) => {
+                    let profiles = context.leadership.profiles(&fleet()).0;
+                    let hosts: Vec<_> = profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
+                    let warnings = expiry::warnings(&hosts, SystemTime::now());
+                    changes.extend(tracker.observe(&status, &warnings, &fleet().outbox, clock::now()));
+                }
                 None => tracker.interrupt(),
             }
             status_due = clock::now() + interval;

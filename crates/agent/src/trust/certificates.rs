@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Settings, Tls};
 use model::Role;
 use ports::fault::Chain;
-use tls::{Book, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources, WARNING_PERIOD};
+use tls::{Book, CA_WARNING_PERIOD, Connector, Credentials, FilesError, Kind, Name, OwnKey, Sources};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -35,7 +35,7 @@ pub(crate) enum SecurityError {
 pub(crate) fn from_files(settings: &Settings) -> Result<Option<Credentials>, SecurityError> {
     let Some(Tls { folder, ca, .. }) = &settings.transport.tls else { return Ok(None) };
     ca.as_deref()
-        .map(|ca| tls::ca_warning(ca, settings.cluster.name.as_str(), WARNING_PERIOD))
+        .map(|ca| tls::ca_warning(ca, settings.cluster.name.as_str(), CA_WARNING_PERIOD))
         .transpose()?;
     let Some(folder) = folder else { return Ok(None) };
     let credentials = Credentials::open(folder)?;
@@ -109,7 +109,7 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
     };
     let ca_problem = settings.transport.tls.as_ref().and_then(|tls| {
         let cluster = &settings.cluster.name;
-        let why = tls::ca_warning(tls.ca.as_ref()?, cluster.as_str(), WARNING_PERIOD).ok()??;
+        let why = tls::ca_warning(tls.ca.as_ref()?, cluster.as_str(), CA_WARNING_PERIOD).ok()??;
         Some(format!(
             "transport.ca {why}, so no admin certificate will work while AWS is down; create a new CA with `deployinator ca new {cluster}`"
         ))
@@ -119,9 +119,9 @@ pub(crate) fn warnings(settings: &Settings) -> Vec<String> {
 
 fn expiries(credentials: &Credentials) -> Vec<String> {
     let tls::Expiries { certificate, ca } = credentials.expiries();
-    let renew = "and other hosts refuse an expired one. Replace it; the agent reloads it within seconds";
+    let renew = format!("and other hosts refuse an expired one: {}", api::RENEW_HOST_HINT);
     let certificate = certificate.map(|expiry| format!("the certificate of transport.tls {expiry}, {renew}"));
-    let replace = "which invalidates all its certificates. Replace it as described in the certificates guide";
+    let replace = format!("which invalidates all its certificates: {}", api::REPLACE_CA_HINT);
     let ca = ca.map(|expiry| format!("a CA of transport {expiry}, {replace}"));
     certificate.into_iter().chain(ca).collect()
 }

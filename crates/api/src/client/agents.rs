@@ -36,7 +36,7 @@ pub(super) struct Agents {
     agents: Vec<(Address, Mutex<Option<Channel>>)>,
     first: AtomicUsize,
     answered: AtomicBool,
-    tls: Option<Credentials>,
+    pub(super) tls: Option<Credentials>,
     /// With TLS, the host whose certificate the agent must have.
     host: Option<HostId>,
     keepalive_timeout: Duration,

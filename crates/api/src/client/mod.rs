@@ -97,6 +97,12 @@ impl Client {
         Self { neutralizes: false, ..self }
     }
 
+    /// Of the agents that this client has called, the one whose certificate expires first, if that is soon.
+    #[must_use]
+    pub fn expiring_agent(&self) -> Option<(tls::Expiry, model::HostId)> {
+        self.agents.tls.as_ref()?.expiring_agent()
+    }
+
     fn received<M: Texts>(&self, mut message: M) -> M {
         if self.neutralizes {
             message.neutralize();

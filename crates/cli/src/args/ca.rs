@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use model::HostId;
+use provision::{local::CERTIFICATE_DAYS, options::ReplaceCa};
 
 use super::{HostFilter, SshArgs};
 
@@ -18,10 +19,16 @@ pub(crate) enum Ca {
     Person(Issue),
     /// Renew all certificates of a fleet from `setup`. Each host creates a new key. Uses SSH.
     Renew(Renew),
+    /// Give a fleet from `setup` a new CA, and become its admin. Needs only root's SSH on every host, so it also works
+    /// if the fleet's folder is lost. Services keep running.
+    Replace(ReplaceCa),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Renew {
+    /// Validity period in days.
+    #[arg(long, default_value_t = CERTIFICATE_DAYS, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    pub(crate) days: u32,
     #[command(flatten)]
     pub(crate) filter: HostFilter,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! `ca`: creates a CA and issues certificates, for fleets without their own PKI.
 
 mod renew;
+mod replace;
 
 use std::{
     fmt::Display,
@@ -46,6 +47,7 @@ pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Fai
         args::Ca::Host(args) => issue(Kind::Host, &args.issue, args.addresses, &context.options)?,
         args::Ca::Person(args) => issue(Kind::Person, &args, Vec::new(), &context.options)?,
         args::Ca::Renew(args) => return renew::run(context, &args).await,
+        args::Ca::Replace(args) => return replace::run(context, &args).await,
     };
     context.printer.done(&done);
     Ok(Exit::Done.code())

@@ -53,7 +53,7 @@ use model::{
     fleet::{LEVEL_3, Operator},
 };
 
-use self::shared::connection;
+use self::shared::{connection, session};
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
     args::{Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System},
@@ -93,9 +93,13 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let client = if is_exact { client } else { client.for_printing() };
     let mut context =
         Context { client, printer: Printer::new(common.output, common.color), json, options: common.clone() };
+    let shows_expiries = matches!(command, Command::Status(_));
     let result = dispatch(&mut context, command, &common).await;
     connection::remember_hosts(&context.client, &common);
-    result
+    if !shows_expiries {
+        connection::warn_of_agent_expiry(&context.client);
+    }
+    result.map_err(|failure| session::advise_if_unreachable(failure, &common))
 }
 
 async fn dispatch(context: &mut Context, command: Command, common: &GlobalOptions) -> Result<u8, Failure> {

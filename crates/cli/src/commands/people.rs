@@ -13,7 +13,9 @@ use provision::{
     edits::{self, Edit},
     facts::Host,
     files::{self, FLEET_FILE},
-    incomplete, unchanged,
+    incomplete,
+    local::CERTIFICATE_DAYS,
+    unchanged,
 };
 use tls::{Expiry, Kind};
 use toml::{Table, Value};
@@ -39,10 +41,6 @@ pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failu
     }
 }
 
-fn file_of(name: &HostId) -> String {
-    format!("25-person-{name}.toml")
-}
-
 async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     let AddPerson { name, key, ssh, .. } = args;
     let session = session::existing(context, ssh, OTHERWISE).await?;
@@ -58,7 +56,7 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
         .unwrap_or_default();
     if key.is_some() && (replaced.is_some() || (!before.is_empty() && stored(&folder).is_none())) {
         warn(&format!(
-            "{name} already exists, with another key. Both keys will have the role {after}. If this is another person, use another name"
+            "{name} already exists, with another key. Both keys will have the role {after}, unless the CA was replaced since. If this is another person, use another name"
         ));
         if !ssh.dry_run && confirm::may_ask() {
             confirm::prompt(&format!("give {name} a second key"))?;
@@ -92,8 +90,10 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
             old.id()
         ));
     }
-    let invitation =
-        key.map(|key| certificates::invite(&session.local, name, &key)).transpose().map_err(incomplete)?;
+    let invitation = key
+        .map(|key| certificates::invite(&session.local, name, &key, CERTIFICATE_DAYS))
+        .transpose()
+        .map_err(incomplete)?;
     if let Some(file) = invitation.flatten() {
         done = done.next(format!(
             "send them {}, which has no secret. They run `deployinator people join FILE`",
@@ -153,7 +153,7 @@ async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>,
     let own_name = session.local.own_name();
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
-        after.0.insert(file_of(name), text.to_string());
+        after.0.insert(files::person_file(name), text.to_string());
         let edit = Edit::new(host, after, own_name.as_deref())?;
         if edit
             .settings
@@ -213,7 +213,7 @@ fn knows(host: &Host, name: &HostId) -> bool {
 /// The user's own files that have an entry for the person.
 fn other_files(Edit { after, .. }: &Edit, name: &HostId) -> String {
     let has_entry = |file: &&String| {
-        **file != file_of(name) && after.only(file).value(&["people", name.as_str()]).is_some()
+        **file != files::person_file(name) && after.only(file).value(&["people", name.as_str()]).is_some()
     };
     provision::join(after.0.keys().filter(has_entry))
 }
@@ -277,7 +277,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     let bans = session.client.bans().await.unwrap_or_default().bans;
     let pending = find_ban(&bans, name.as_str()).into_iter().flat_map(|ban| &ban.pending);
     done.details.extend(pending.map(|request| format!("pending: {request}")));
-    let next = "revoke their SSH access, and change the secrets that they know. If they have a copy of the fleet's folder, replace the CA";
+    let next = "revoke their SSH access, and change the secrets that they know. If they have a copy of the fleet's folder, run `deployinator ca replace`";
     context.finish(&if ssh.dry_run { session::dry_run(done) } else { done.next(next) })
 }
 
@@ -285,7 +285,7 @@ fn plan_removal(session: &Session, hosts: Vec<Host>, name: &HostId) -> Result<Ve
     let own_name = session.local.own_name();
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
-        after.0.remove(&file_of(name));
+        after.0.remove(&files::person_file(name));
         if let Some(text) = after.0.get_mut(FLEET_FILE) {
             *text = text.replace(&files::first_admin_line(name), "");
         }

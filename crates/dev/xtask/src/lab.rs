@@ -36,7 +36,7 @@ const NIXOS_EXAMPLE: &str = "nixos_example::";
 /// Scenarios that need the programs of the last release.
 const LIFECYCLE: &str = "lifecycle::";
 /// Scenarios that need Caddy.
-const WITH_CADDY: [&str; 5] = ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::"];
+const WITH_CADDY: [&str; 6] = ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::", "small_fleets::"];
 /// The scenario whose hosts run Debian 13.
 const TUTORIAL: &str = "tutorial::";
 /// Longest time of a scenario; four times that with `--full`.

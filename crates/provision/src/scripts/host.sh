@@ -54,6 +54,7 @@ inspect() {
     for unit in deployinatord.service deployinator-services.service; do
         if systemctl cat "$unit" > /dev/null; then report unit "$unit"; fi
     done
+    needs_shutdown_drop_in || report unit deployinatord.service.d/10-shutdown.conf
     [ ! -f /etc/deployinator/tls/ca.crt ] || report ca "$(hex < /etc/deployinator/tls/ca.crt)"
     for file in /etc/deployinator/*.toml; do
         [ ! -f "$file" ] || report file "$(hex < "$file") ${file##*/}"
@@ -108,6 +109,12 @@ install_key() {
 
 agent_pid() {
     systemctl show -p MainPID --value deployinatord
+}
+
+# A unit that is not installed yet will have the shutdown step itself.
+needs_shutdown_drop_in() {
+    [ -w /etc/systemd/system ] && systemctl cat deployinatord > /dev/null &&
+        ! systemctl cat deployinatord | grep -q 'deployinatord shutdown'
 }
 
 restart_keeps_services() {
@@ -171,6 +178,7 @@ while read -r request argument; do
     # shellcheck disable=SC2086
     case $request in
         inspect) inspect 2> /dev/null ;;
+        show-cluster) report cluster "$(deployinator --agent "$argument" cluster show --output json 2> /dev/null)" ;;
         find-file) [ ! -f "$argument" ] || report found "$argument" ;;
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;
@@ -181,6 +189,7 @@ while read -r request argument; do
         install-key) install_key "$argument" ;;
         refresh) refresh "$argument" ;;
         activate) activate ;;
+        reload-units) systemctl daemon-reload ;;
         inspect-programs) inspect_programs 2> /dev/null ;;
         try-programs) try_programs ;;
         check-staged) check_with_staged_agent ;;

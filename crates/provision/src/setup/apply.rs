@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     https,
     plan::{HostPlan, Plan},
-    summary, survey,
+    rebuild::Backup,
+    summary,
 };
 use crate::{
     Request, Session,
@@ -25,7 +26,7 @@ use crate::{
     edits::{self, Edit},
     files::{TLS_DIR, UNIT_DIR},
     incomplete,
-    local::RecordedHost,
+    local::{CERTIFICATE_DAYS, RecordedHost},
     options::Setup,
     packages,
 };
@@ -38,6 +39,7 @@ pub(super) async fn run(
     session: &mut Session,
     args: &Setup,
     plan: &Plan,
+    backup: Option<&Backup>,
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
     install(session, args, plan).map_err(incomplete)?;
@@ -49,6 +51,10 @@ pub(super) async fn run(
     session.local.save().map_err(incomplete)?;
 
     let operator = Operator::new(operator.to_owned(), "setup");
+    if let Some(backup) = backup {
+        backup.restore(session, args.timeout, &operator).await.map_err(incomplete)?;
+        cluster::wait(session, &settings, args.timeout).await?;
+    }
     grant_secrets(session, &plan.hosts, &operator).await?;
     session
         .local
@@ -119,11 +125,13 @@ fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failu
         mode: PUBLIC,
         content: text.as_bytes(),
     }));
+    requests.extend((!plan.units.is_empty()).then_some(Request::ReloadUnits));
     if !requests.is_empty() {
         session.run(&host.ssh, "install", &requests)?;
     }
     if host.is_new() {
-        let key = NewKey::create(session, host, TLS_DIR, plan.settings.agent.advertise.ip())?;
+        let key =
+            NewKey::create(session, host, TLS_DIR, plan.settings.agent.advertise.ip(), CERTIFICATE_DAYS)?;
         key.record(&session.local, &host.name())?;
         let ca = session.local.authority()?;
         let trust = Request::Write {
@@ -143,10 +151,9 @@ fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
     // The user may have widened `agent.listen` for another purpose.
     let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
         && session.local.record.hosts.iter().any(|it| it.name == name && it.agent == address.to_string());
-    let agent = match survey::agent_hostname(session, plan) {
-        _ if keeps_address && !plan.host.is_new() => address.to_string(),
-        ipv6 if ipv6.contains(':') => format!("[{ipv6}]:{}", address.port()),
-        hostname => format!("{hostname}:{}", address.port()),
+    let agent = match keeps_address && !plan.host.is_new() {
+        true => address.to_string(),
+        false => session.agent_address(&plan.host, &plan.settings),
     };
     RecordedHost { name, ssh: plan.host.ssh.clone(), agent }
 }
@@ -157,7 +164,7 @@ fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Res
     for HostPlan { host, settings, .. } in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
         let known = host.facts.files.services();
         let is_added = |name: &&ServiceName| {
-            host.is_new() || (args.service.contains(name) && !known.contains(name.as_str()))
+            host.is_new() || args.rebuild || (args.service.contains(name) && !known.contains(name.as_str()))
         };
         let added = settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
         session.local.record.pending_grants.extend(added);

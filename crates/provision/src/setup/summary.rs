@@ -60,6 +60,7 @@ pub(super) fn dry_run(
     summary
         .details
         .extend(fast.iter().map(|name| format!("add after_canary = \"together\" to the policy of {name}")));
+    summary.details.extend(args.from.iter().map(|file| format!("restore the backup {}", file.display())));
     summary
 }
 
@@ -163,6 +164,12 @@ pub(super) fn ready(
         summary = summary
             .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))
             .line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
+    }
+    if let [only] = hosts[..] {
+        summary = summary.line(format!(
+            "only {only} has the fleet's state. Keep copies of your secrets, and take a backup after each push: \
+             `deployinator cluster backup --to fleet.backup`"
+        ));
     }
     for name in &services {
         let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));

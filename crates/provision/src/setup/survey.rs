@@ -75,21 +75,16 @@ fn has_tunnel(session: &Session) -> bool {
 
 pub(super) async fn reaches_an_agent(session: &Session, plans: &[HostPlan]) -> bool {
     for plan in plans {
-        if is_name_reachable(&agent_hostname(session, plan), plan.settings.agent.advertise.port()).await {
+        if is_name_reachable(
+            &session.agent_hostname(&plan.host, &plan.settings),
+            plan.settings.agent.advertise.port(),
+        )
+        .await
+        {
             return true;
         }
     }
     false
-}
-
-/// The name or address at which this machine reaches the agent's port.
-pub(super) fn agent_hostname(session: &Session, HostPlan { host, settings, .. }: &HostPlan) -> String {
-    let agent = &settings.agent;
-    // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
-    let is_at_ssh_address =
-        agent.listen.ip().is_unspecified() || host.facts.ssh_address == Some(agent.advertise.ip());
-    let hostname = is_at_ssh_address.then(|| session.ssh.hostname(&host.ssh)).flatten();
-    hostname.unwrap_or_else(|| agent.advertise.ip().to_string())
 }
 
 /// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its jump host.

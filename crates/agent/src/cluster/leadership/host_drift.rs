@@ -14,9 +14,6 @@ use tls::{Expiries, Expiry};
 /// The reason why a fleet with older agents gets no notifications.
 pub(crate) const LEVEL_NOTICE: &str = "sends no notifications below fleet level 3: upgrade all agents";
 
-const RENEW_CERTIFICATE: &str =
-    "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
-
 /// A clock that is off by more than this is reported. At five minutes of skew, new identity proofs are rejected.
 const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
@@ -144,10 +141,8 @@ impl HostProfiles {
             let profile = self.0.get(host);
             let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
             let certificate = expired.get(host).copied().or(expiries.certificate);
-            let certificate = certificate.map(|it| expiring("certificate", it, RENEW_CERTIFICATE));
-            let ca = expiries
-                .ca
-                .map(|it| expiring("CA", it, "replace it, as the guide's page on certificates describes"));
+            let certificate = certificate.map(|it| expiring("certificate", it, api::RENEW_HOST_HINT));
+            let ca = expiries.ca.map(|it| expiring("CA", it, api::REPLACE_CA_HINT));
             let unsigned = record.services.keys().map(ToString::to_string).filter(|service| {
                 signed.contains(service)
                     && LEVEL_3 <= record.level

@@ -108,14 +108,14 @@ impl InternalService {
             .map_err(|error| malformed("status report", &error))?;
         let clock_ms = sighting.clock_ms;
         let ahead_ms = clock_ms.checked_signed_diff(clock::wall().0).filter(|_| clock_ms != 0);
-        let expiry =
-            |ms| Some(Expiry(UNIX_EPOCH + Duration::from_millis(ms))).filter(|it| ms != 0 && it.is_near());
+        let expiry = |ms| (ms != 0).then(|| Expiry(UNIX_EPOCH + Duration::from_millis(ms)));
         let profile = HostProfile {
             keys: key.into_iter().collect(),
             expiries: Expiries {
                 certificate: expiry(sighting.certificate_expires_ms),
                 ca: expiry(sighting.ca_expires_ms),
-            },
+            }
+            .near(),
             signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),

@@ -98,6 +98,7 @@ people add ci --role deployer --service web
 people remove bob --reason "left the company"
 people list
 ca renew
+ca replace root@h1 root@h2
 ca person ci
 ca new prod
 ca host h1 h2 h3

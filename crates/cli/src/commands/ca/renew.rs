@@ -9,9 +9,7 @@ use provision::{
     certificates::{self, NewKey},
     cluster,
     facts::Host,
-    incomplete, join,
-    local::CERTIFICATE_DAYS,
-    unchanged,
+    incomplete, join, unchanged,
 };
 use tls::Kind;
 use tokio::time::timeout;
@@ -46,10 +44,10 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
         );
         return context.finish(&session::dry_run(done));
     }
-    let mut done = Done::plain("ca renew")
-        .line(format!("renewed the certificates of {names}, for {CERTIFICATE_DAYS} days"));
+    let mut done =
+        Done::plain("ca renew").line(format!("renewed the certificates of {names}, for {} days", args.days));
     for (name, key) in &people {
-        done = done.line(match certificates::invite(&session.local, name, key)? {
+        done = done.line(match certificates::invite(&session.local, name, key, args.days)? {
             Some(file) => {
                 format!("{name}: send them {}, for `deployinator people join FILE`", file.display())
             }
@@ -65,7 +63,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     let mut keys = Vec::new();
     for host in &hosts {
         session.progress(&format!("{}: replacing its key and certificate", host.name()));
-        keys.push(renew(&session, host).map_err(incomplete)?);
+        keys.push(renew(&session, host, args.days).map_err(incomplete)?);
     }
     session.progress("waiting until the agents have loaded their certificates");
     for (host, key) in hosts.iter().zip(keys) {
@@ -73,17 +71,17 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     }
     if let Some(expiry) = authority
         .expiry()
-        .filter(|it| it.0 < std::time::SystemTime::now() + Duration::from_secs(86_400) * CERTIFICATE_DAYS)
+        .filter(|it| it.0 < std::time::SystemTime::now() + Duration::from_secs(86_400) * args.days)
     {
         done = done.line(format!(
-            "the CA expires earlier, on {}, and so do its certificates: replace it before then",
+            "the CA expires earlier, on {}, and so do its certificates. Before then, run `deployinator ca replace`",
             expiry.date()
         ));
     }
     context.finish(&done.next(format!("back up {}", session.local.folder.display())))
 }
 
-fn renew(session: &Session, host: &Host) -> Result<KeyId, Failure> {
+fn renew(session: &Session, host: &Host, days: u32) -> Result<KeyId, Failure> {
     let files = &host.facts.files;
     let folder = files
         .value(&["transport", "tls"])
@@ -94,7 +92,7 @@ fn renew(session: &Session, host: &Host) -> Result<KeyId, Failure> {
             "renew the other hosts with `--host NAME`",
         ));
     };
-    let key = NewKey::create(session, host, &folder, address.ip())?;
+    let key = NewKey::create(session, host, &folder, address.ip(), days)?;
     let requests: Vec<_> = key.install().into_iter().chain([Request::Check]).collect();
     session.run(&host.ssh, "install the certificate", &requests)?;
     key.record(&session.local, &host.name())?;

@@ -68,9 +68,14 @@ fn warn_of_expiry(expiries: tls::Expiries) {
         ));
     }
     if let Some(expiry) = expiries.ca {
-        warn(&format!(
-            "a CA that you trust {expiry}: replace it, as the guide's page on certificates describes"
-        ));
+        warn(&format!("a CA that you trust {expiry}: {}", api::REPLACE_CA_HINT));
+    }
+}
+
+/// Warns if the command has called an agent whose certificate expires soon.
+pub(crate) fn warn_of_agent_expiry(client: &Client) {
+    if let Some((expiry, host)) = client.expiring_agent() {
+        warn(&format!("the certificate of {host} {expiry}: {}", api::RENEW_HOST_HINT));
     }
 }
 

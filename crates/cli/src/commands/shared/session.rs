@@ -27,8 +27,17 @@ pub(crate) async fn open(context: &Context, args: &SshArgs) -> Result<Session, F
         options,
         args,
         LocalState::open(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?,
-    )
+    )?
+    .with_cluster()
     .await
+}
+
+/// Opens a fleet whose folder may be lost, or whose certificates may no longer work.
+pub(crate) fn without_credentials(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
+    let options = &context.options;
+    check_options(options)?;
+    let local = LocalState::open_any(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?;
+    start(options, args, local)
 }
 
 /// Opens a fleet that `setup` has created. `otherwise` is the advice for any other fleet.
@@ -41,19 +50,19 @@ pub(crate) async fn existing(context: &Context, args: &SshArgs, otherwise: &str)
         otherwise,
     )?;
     check_options(options)?;
-    let session = start(options, args, local).await?;
+    let session = start(options, args, local)?.with_cluster().await?;
     session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
     Ok(session)
 }
 
-async fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
+fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
     let agents =
         args::agents_from_option::<api::Address>(&options.agents).map_err(connection::invalid_agents)?;
     if !local.is_default()? {
         set_fleet_options(format!("--fleet {}", local.fleet));
     }
     let terminal = Terminal(RefCell::new(Printer::new(options.output, options.color)));
-    Session::open(Box::new(terminal), local, args, agents.iter().map(ToString::to_string).collect()).await
+    Session::new(Box::new(terminal), local, args, agents.iter().map(ToString::to_string).collect())
 }
 
 fn check_options(options: &GlobalOptions) -> Result<(), Failure> {
@@ -70,6 +79,18 @@ pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
     let is_other = options.fleet.is_none()
         && (!options.agents.is_empty() || args::agents_env_var().is_some_and(|it| !it.is_empty()));
     local::folder_of(&Fleets::for_current_user()?, options.fleet.as_deref()).filter(|_| !is_other)
+}
+
+/// Adds the way back for a fleet from `setup` of which no agent answers.
+pub(crate) fn advise_if_unreachable(mut failure: Failure, options: &GlobalOptions) -> Failure {
+    if failure.is_unreachable() && folder_of(options).is_some() {
+        failure.next = Some(format!(
+            "{}. To start a stopped agent: `deployinator setup HOST`; {}",
+            failure.next.unwrap_or_default(),
+            provision::REBUILD_HINT
+        ));
+    }
+    failure
 }
 
 /// Ends the output of a dry run.

@@ -221,6 +221,7 @@ pub(super) const STEPS: &[Step] = &[
                 "shared/session",
                 "commands/hosts",
                 "commands/people",
+                "commands/ca/",
                 "packaging/systemd/",
                 "tests/lab/",
                 "docs/tutorial.md",

@@ -7,7 +7,7 @@ use config::{Service, Settings};
 use model::ServiceName;
 
 use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner};
-use crate::programs::Programs;
+use crate::{REBUILD_HINT, programs::Programs};
 
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
@@ -37,13 +37,14 @@ pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> 
 }
 
 pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
-    let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
+    let (fleet, name) = (planner.fleet, host.name());
     if host.is_foreign(planner.ca) {
         let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
+        let foreign = planner.hosts.iter().filter(|it| it.is_foreign(planner.ca));
         let next = format!(
-            "select its fleet with `--fleet NAME`. To reuse the host, first remove it from that fleet with \
-             `deployinator hosts uninstall HOST`; or stop its services and its agent, and delete {CONFIG_DIR} and \
-             /var/lib/deployinator, except for the applications' folders `data` and `homes` in it"
+            "select its fleet with `--fleet NAME`. If you have lost that fleet's folder, take the fleet over, with its \
+             services and secrets: `deployinator ca replace {}`",
+            foreign.map(|it| it.ssh.to_string()).collect::<Vec<_>>().join(" ")
         );
         return Err(host.refusal(&cause, &next));
     }
@@ -53,10 +54,12 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
             format!("if this machine replaces it: `deployinator hosts remove {name} --reason replaced`");
         return Err(host.refusal(&cause, &next));
     }
-    let has_lost_state = !facts.has_state && facts.files.value(&["agent", "state_dir"]).is_none();
-    if (host.is_new() || has_lost_state) && planner.record.formed && planner.members.is_none() {
+    if (host.is_new() || host.has_lost_state()) && planner.record.formed && planner.members.is_none() {
         let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
-        let next = "find the cause: `deployinator cluster show`; or create a separate fleet: `--fleet NAME`";
+        let next = match planner.hosts.iter().all(Host::has_lost_state) {
+            true => REBUILD_HINT,
+            false => "find the cause, and the way back: `deployinator status`",
+        };
         return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, next) });
     }
     Ok(())

@@ -42,8 +42,10 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
     let mut effects = Vec::new();
     if is_whole_fleet {
         // Without a cluster to ask, only the hosts' own lists show a host that another machine has added.
-        let listed =
-            targets.iter().flat_map(|it| listed_hosts(&it.host)).filter(|_| session.members.is_err());
+        let listed = targets
+            .iter()
+            .flat_map(|it| it.host.facts.files.listed_hosts())
+            .filter(|_| session.members.is_err());
         if let Some(unknown) = listed.into_iter().find(|name| !is_target(name)) {
             let text = format!("the hosts list {unknown}, but this machine does not know its SSH login");
             let next =
@@ -133,13 +135,6 @@ fn target(
     })
 }
 
-fn listed_hosts(host: &Host) -> Vec<HostId> {
-    match host.facts.files.settings().map(|settings| settings.inventory) {
-        Ok(config::Inventory::Static { hosts }) => hosts.into_iter().map(|it| it.host).collect(),
-        _ => Vec::new(),
-    }
-}
-
 fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
     let remedy = match name {
         Some(name) => if_gone(name),
@@ -158,12 +153,14 @@ fn is_elsewhere(service: &str, others: &[Host]) -> bool {
 fn effects_of(session: &Session, Target { name, host, is_current }: &Target, others: &[Host]) -> Vec<String> {
     if !(*is_current && session.is_member(name)) {
         return vec![format!(
-            "{} has already left the cluster, so its services stop without a drain",
+            "{} has already left the cluster, so its services stop without a drain; its secrets and releases are deleted",
             host.ssh
         )];
     }
     let lost = host.facts.files.services().into_iter().filter(|service| !is_elsewhere(service, others));
-    let lost = lost.map(|service| format!("{service} stops, because {name} is its last host"));
+    let lost = lost.map(|service| {
+        format!("{service} stops, because {name} is its last host; its secrets and releases are deleted")
+    });
     [format!("{name} is drained, and leaves the cluster")].into_iter().chain(lost).collect()
 }
 

@@ -1,0 +1,249 @@
+//! Fleets of one or two hosts lose the admin's machine or a host. The user types what the screen suggests.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::within;
+
+use crate::{
+    https::{ACME, DOMAIN, Internet, point_to, release},
+    net,
+    system::contains,
+    workstation::{Workstation, play},
+};
+
+const WEB: &str = "--service web --port 8080 --probe /";
+const FOLDER: &str = ".config/deployinator/setup/prod";
+const SECRET: &str = "only-the-hosts-have-this";
+const UPLOAD: &str = "/var/lib/deployinator/data/web/storage/upload";
+
+/// Writes a release that answers with its name, its secret and its persistent files.
+fn write_release(user: &Workstation, name: &str) -> Result<()> {
+    release(user, name, Some("version = 1\n[service.web]\npersistent = ['storage']\n"))?;
+    let serve = user.home.join(name).join("bin/serve");
+    let body = r#"" ".join([open("name").read(), os.environ["TOKEN"], *os.listdir("storage")]).encode()"#;
+    Ok(fs::write(&serve, fs::read_to_string(&serve)?.replace(r#"open("name", "rb").read()"#, body))?)
+}
+
+/// Deploys the release `one` with a secret, and gives the first `hosts` hosts a persistent file.
+async fn deploy(user: &Workstation, hosts: usize) -> Result<()> {
+    write_release(user, "one")?;
+    write_release(user, "two")?;
+    fs::write(user.home.join("env"), format!("TOKEN={SECRET}\n"))?;
+    user.cli("secrets import env --service web", 0).await?;
+    user.cli("push ./one --wait", 0).await?;
+    (0..hosts).try_for_each(|host| user.shell(host, &format!("touch {UPLOAD}")).map(drop))
+}
+
+async fn wait_for_page(user: &Workstation, internet: &Internet, page: &str) -> Result<()> {
+    let served = within(&format!("the site answers {page:?}"), async || {
+        internet.get(&format!("https://{DOMAIN}/")).ok().filter(|it| *it == format!("{page} 200"))
+    })
+    .await;
+    user.cli("status", 0).await?;
+    served.map(drop)
+}
+
+/// The arguments of the commands that the output suggests, in order.
+fn suggestions(output: &str) -> impl Iterator<Item = &str> {
+    output.split('`').filter_map(|part| part.strip_prefix("deployinator "))
+}
+
+fn suggested(output: &str, start: &str) -> Result<String> {
+    let command = suggestions(output).find(|it| it.starts_with(start));
+    command.map(str::to_owned).with_context(|| format!("no `{start}` is suggested in: {output}"))
+}
+
+fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
+    user.hosts.iter().map(|host| host.pids_of("bin/serve")).collect()
+}
+
+/// Returns bob's command that accepts the invitation.
+async fn invite_bob(user: &Workstation) -> Result<String> {
+    user.over_ssh(&suggested(&user.cli_of("bob", "people join", 0).await?, "people add")?, 0).await?;
+    Ok(format!("people join {FOLDER}/people/bob/prod-bob.json"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s53_root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
+    play(2, async |user: &mut Workstation| {
+        let internet = Internet::start(user, 0).await?;
+        user.setup(&format!("h1 h2 {WEB} --domain {DOMAIN} {ACME} --install"), 0).await?;
+        deploy(user, 2).await?;
+        user.cli_of("bob", &invite_bob(user).await?, 0).await?;
+        let pids = service_pids(user)?;
+        let visitors = internet.visitors();
+
+        fs::rename(user.home.join(".config"), user.home.join("lost"))?;
+        let before = user.snapshot()?;
+        let partial = suggested(&user.setup(&format!("root@h1 {WEB}"), 5).await?, "ca replace")?;
+        let replace = suggested(&user.over_ssh(&partial, 5).await?, "ca replace")?;
+        contains(&user.over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
+        contains(&user.over_ssh(&replace, 64).await?, &["--yes"])?;
+        ensure!(user.snapshot()? == before, "a host was changed without confirmation");
+
+        // h2 cannot create a key, so the run ends while the hosts have certificates of different CAs.
+        let replace = format!("{replace} --yes --admin carol");
+        user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
+        contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
+        user.shell(1, "chmod +x /usr/local/bin/deployinator; deployinator cluster show")?;
+        contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
+        contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;
+        check_old_admin_is_refused(user).await?;
+        ensure!(service_pids(user)? == pids, "a service was restarted");
+
+        let join = invite_bob(user).await?;
+        user.cli_of("bob", &suggested(&user.cli_of("bob", &join, 5).await?, "fleets remove")?, 0).await?;
+        user.cli_of("bob", &join, 0).await?;
+        user.cli_of("bob", "push ./two --wait", 0).await?;
+        wait_for_page(user, &internet, &format!("two {SECRET} upload")).await?;
+        user.over_ssh("ca renew --days 20", 0).await?;
+        contains(&user.cli_of("bob", "history", 0).await?, &["warning: the certificate of h", "ca renew"])?;
+        visitors.check("a new CA, a push and a renewal", 0)?;
+        drop(visitors);
+        replace_without_a_dead_host(user).await
+    })
+    .await
+}
+
+/// The old admin trusts the new CA here, so that the refusal comes from the agents.
+async fn check_old_admin_is_refused(user: &Workstation) -> Result<()> {
+    const OLD: &str = "lost/deployinator/setup/prod/people/ann";
+    let trusted = user.home.join(OLD).join("ca.crt");
+    let new_ca = fs::read_to_string(user.home.join(FOLDER).join("ca/ca.crt"))?;
+    fs::write(&trusted, fs::read_to_string(&trusted)? + &new_ca)?;
+    for host in &user.hosts {
+        let output = user.cli(&format!("whoami --tls {OLD} --agent {}", host.address), 5).await?;
+        contains(&output, &["cannot authenticate the caller"])?;
+    }
+    Ok(())
+}
+
+async fn replace_without_a_dead_host(user: &mut Workstation) -> Result<()> {
+    let dead = 1 - voter(user)?;
+    user.hosts[dead].switch_off();
+    let without = format!("--without h{}", dead + 1);
+    contains(&user.over_ssh("ca replace --yes", 5).await?, &[&without])?;
+    let replace = format!("ca replace --yes {without}");
+    let remove = suggested(&user.over_ssh(&replace, 1).await?, "hosts remove")?;
+    user.cli(&format!("{remove} --yes"), 0).await?;
+    user.over_ssh(&replace, 0).await.map(drop)
+}
+
+/// The index of the only voter of two hosts.
+fn voter(user: &Workstation) -> Result<usize> {
+    let cluster: Value = serde_json::from_str(&user.shell(0, "deployinator cluster show --output json")?)?;
+    Ok(usize::from(cluster["leader"] == "h2"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s54_setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
+    play(4, async |user: &mut Workstation| {
+        let internet = Internet::start(user, 0).await?;
+        let setup = format!("h1 {WEB} --domain {DOMAIN} {ACME} --install");
+        let backup = suggested(&user.setup(&setup, 0).await?, "cluster backup")?;
+        deploy(user, 1).await?;
+        user.cli(&backup, 0).await?;
+        let ca = fs::read_to_string(user.home.join(FOLDER).join("ca/ca.crt"))?;
+        let rebuild = format!("{setup} --rebuild");
+        contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
+
+        for (index, release, has_backup) in [(1, "one", true), (2, "two", true), (3, "one", false)] {
+            move_h1_to(user, index)?;
+            contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
+            user.hosts[index - 1].switch_off();
+            if index == 1 {
+                contains(&user.cli("status", 69).await?, &["--rebuild"])?;
+                contains(&user.setup(&setup, 69).await?, &["--rebuild", "--from FILE"])?;
+                fail_with_a_damaged_backup(user, &rebuild).await?;
+            }
+            let from = if has_backup { " --from fleet.backup" } else { "" };
+            let output = user.setup(&format!("{rebuild}{from}"), 0).await?;
+            ensure!(output.contains("(TOKEN)") == has_backup, "the secrets are not listed");
+            ensure!(user.cli("history", 0).await?.contains("completed") == has_backup);
+            ensure!(user.shell(index, "cat /etc/deployinator/tls/ca.crt")? == ca, "the CA has changed");
+            for step in suggestions(&output).filter(|it| it.starts_with("push") || it.starts_with("secrets"))
+            {
+                user.cli(&step.replace("FILE", "env").replace("FOLDER", &format!("./{release}")), 0).await?;
+            }
+            wait_for_page(user, &internet, &format!("{release} {SECRET}")).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Points the SSH alias `h1` and the domain at the next machine.
+fn move_h1_to(user: &Workstation, index: usize) -> Result<()> {
+    let file = user.home.join("ssh_config");
+    let entry = |index: usize| format!("Host h1\nHostName {}\n", user.hosts[index].address);
+    fs::write(&file, fs::read_to_string(&file)?.replace(&entry(index - 1), &entry(index)))?;
+    point_to(user, &[index])
+}
+
+/// Leaves a rebuild unfinished, because only the new agent notices the damage.
+async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result<()> {
+    let backup = fs::read_to_string(user.home.join("fleet.backup"))?;
+    fs::write(user.home.join("damaged"), backup.replace("TOKEN", "TAKEN"))?;
+    contains(&user.setup(&format!("{rebuild} --from damaged"), 1).await?, &["checksum"])?;
+    contains(&user.setup("h1", 64).await?, &["unfinished"])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s55_the_second_host_takes_over_from_a_lost_voter() -> Result<()> {
+    play(2, async |user: &mut Workstation| {
+        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        let lost = voter(user)?;
+        let survivor = 1 - lost;
+        let internet = Internet::start(user, survivor).await?;
+        user.setup(&format!("--domain {DOMAIN} {ACME} --install"), 0).await?;
+        deploy(user, 2).await?;
+        keep_account(user, lost)?;
+        let pids = user.hosts[survivor].pids_of("bin/serve")?;
+
+        // The power cut itself would fail the requests that are open on that host.
+        user.hosts[lost].switch_off();
+        let visitors = internet.visitors();
+        let recover = within("status suggests a recovery", async || {
+            suggested(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
+        })
+        .await?;
+        contains(&user.cli("logs web", 69).await?, &["its lines are missing"])?;
+        user.cli(&recover, 0).await?;
+        let recovered = user.cli(&recover.replace("--dry-run", "--yes"), 0).await?;
+        user.cli(&format!("{} --yes", suggested(&recovered, "hosts remove")?), 0).await?;
+        ensure!(user.hosts[survivor].pids_of("bin/serve")? == pids, "the service was restarted");
+        user.cli("push ./two --wait", 0).await?;
+        let page = format!("two {SECRET} upload");
+        wait_for_page(user, &internet, &page).await?;
+        visitors.check("a recovery and a push", 0)?;
+
+        // The removal has ended the old voter's grant.
+        user.hosts[lost].switch_on()?;
+        let grant = within("the old voter joins", async || {
+            suggested(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
+        })
+        .await?;
+        user.cli(&grant.replace("HOST", &format!("h{}", lost + 1)), 0).await?;
+        within("the old voter serves the new release", async || {
+            [8080, 8180].into_iter().find(|port| {
+                let url = format!("http://{}:{port}/", user.hosts[lost].address);
+                net::run(&["curl", "-fsS", "--noproxy", "*", "-m", "5", &url]).is_ok_and(|it| it == page)
+            })
+        })
+        .await?;
+        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        visitors.check("the return of the old voter", 0)
+    })
+    .await
+}
+
+/// A lab host's `/etc/passwd` does not survive a boot, unlike a real one's.
+fn keep_account(user: &Workstation, host: usize) -> Result<()> {
+    let script = r"
+tar -C / -cf /usr/local/accounts.tar etc/passwd etc/group var/lib/deployinator-homes
+mkdir -p /etc/systemd/system/deployinatord.service.d
+printf '[Service]\nExecStartPre=/usr/bin/tar -C / -xf /usr/local/accounts.tar\n' > /etc/systemd/system/deployinatord.service.d/lab.conf";
+    user.shell(host, script).map(drop)
+}
