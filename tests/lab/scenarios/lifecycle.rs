@@ -130,7 +130,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
     let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
     user.shell(
         1,
-        &format!("mkdir {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
+        &format!("mkdir -p {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
     )?;
     contains(
         &user.over_ssh("hosts upgrade --host h2", 1).await?,
@@ -139,7 +139,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
     let state = user
         .shell(1, "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version")?;
     ensure!(state.lines().count() == 4 && state.contains("0.4.0"), "{state}");
-    user.shell(1, &format!("rm -r {DROP_IN}; systemctl daemon-reload")).map(drop)
+    user.shell(1, &format!("rm {DROP_IN}/fail.conf; systemctl daemon-reload")).map(drop)
 }
 
 async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use provision::{
     Report, Request, Session, cluster, collect_all,
     facts::{Host, version_number},
+    files::{SHUTDOWN_DROP_IN, UNIT_DIR},
     incomplete, join,
     programs::{self, Programs},
     unchanged,
@@ -141,7 +142,15 @@ async fn upgrade_next(session: &Session, outdated: &mut Vec<Host>) -> Result<Str
     let role = if Some(name.to_string()) == leader { " (the leader)" } else { "" };
     session.progress(&format!("{name}{role}: upgrading; services keep running"));
     let socket = host.facts.is_running.then(|| host.socket());
-    let report = session.run(&host.ssh, "upgrade", &[Request::Upgrade { socket }])?;
+    let mut requests = Vec::new();
+    let (drop_in, text) = SHUTDOWN_DROP_IN;
+    if !host.facts.units.iter().any(|unit| unit == drop_in) {
+        let path = format!("{UNIT_DIR}/{drop_in}");
+        requests.push(Request::Write { path, mode: atomicfile::PUBLIC, content: text.as_bytes() });
+        requests.push(Request::ReloadUnits);
+    }
+    requests.push(Request::Upgrade { socket });
+    let report = session.run(&host.ssh, "upgrade", &requests)?;
     Ok(match report.get("version") {
         Some(version) => format!("{name} runs {version}"),
         None => format!("{name} has the new programs, but its agent is not running"),
