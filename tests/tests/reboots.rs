@@ -1,6 +1,6 @@
 //! A host that served comes back serving, also when its agent cannot run.
 
-mod shutdown;
+pub(crate) mod shutdown;
 
 use std::fs;
 

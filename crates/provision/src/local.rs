@@ -54,6 +54,10 @@ pub struct Record {
 pub struct Rebuild {
     /// The cluster that the backup replaces. Once another one answers, the backup is restored.
     pub empty_cluster: Option<String>,
+    /// The backup is restored, and its hosts are removed. The new host may have the name of one of them.
+    pub is_restored: bool,
+    /// The new host.
+    pub host: Option<Destination>,
 }
 
 impl Record {

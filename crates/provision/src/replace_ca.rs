@@ -50,6 +50,12 @@ pub fn prepare(session: &Session, args: &ReplaceCa, is_named: bool) -> Result<Pl
     let plan = Plan::new(hosts, args, admin)?;
     let ca = local.ca_certificate().ok().flatten();
     plan.check_folder(&local.fleet, &local.record, ca.as_deref(), is_named)?;
+    let is_left_out =
+        |it: &&RecordedHost| !args.without.contains(&it.name) && plan.hosts().all(|name| name != it.name);
+    for RecordedHost { name, ssh, .. } in local.record.hosts.iter().filter(is_left_out) {
+        session
+            .warn(&format!("{name} is not in the cluster, and keeps the old CA; to include it, name {ssh}"));
+    }
     if local.record.hosts.is_empty() {
         local.check_saved_fleet(plan.edits[0].host.facts.ca.as_deref().unwrap_or_default())?;
     }

@@ -67,7 +67,8 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
     }
     if session.local.record.rebuild.is_some() && !args.rebuild {
         let record = &mut session.local.record;
-        if record.hosts.len() == 1 {
+        let new = record.rebuild.as_ref().and_then(|rebuild| rebuild.host.as_ref());
+        if record.hosts.iter().all(|host| Some(&host.ssh) == new) {
             return usage(
                 "the rebuild of this fleet is unfinished",
                 "repeat the command that had `--rebuild`",

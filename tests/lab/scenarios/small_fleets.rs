@@ -87,6 +87,7 @@ async fn s53_root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
         let replace = format!("{replace} --yes --admin carol");
         user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
         contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
+        contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
         user.shell(1, "chmod +x /usr/local/bin/deployinator; deployinator cluster show")?;
         contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
         contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;

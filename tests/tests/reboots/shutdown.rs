@@ -24,7 +24,7 @@ async fn run_shutdown(stage: &Stage, number: usize) -> Result<Output> {
 }
 
 /// Shuts a host down as systemd does.
-async fn shut_down(stage: &mut Stage, number: usize) -> Result<()> {
+pub(crate) async fn shut_down(stage: &mut Stage, number: usize) -> Result<()> {
     stage.fleet.stop(number).await?;
     let output = run_shutdown(stage, number).await?;
     assert!(output.status.success(), "{output:?}");

@@ -107,6 +107,12 @@ impl Site {
         self.stage.power_off(host)
     }
 
+    pub(crate) async fn reboot(&mut self, host: usize) -> Result<()> {
+        self.pids.remove(&host);
+        crate::reboots::shutdown::shut_down(&mut self.stage, host).await?;
+        self.power_on(host)
+    }
+
     pub(crate) fn power_on(&mut self, host: usize) -> Result<()> {
         eprintln!("power on h{}", host + 1);
         self.powered_on.insert(host);

@@ -278,10 +278,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
             MigrationWord::Failed if old.iter().any(|entry| entry.release == known.release) => (),
             // There can be dozens, and a hold names the one that blocks a rollout.
             MigrationWord::Unknown
-                if known.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) =>
-            {
-                ()
-            }
+                if known.state.as_ref().is_some_and(|it| it.reason == UNPROVEN_MIGRATION) => {}
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => {
                 line(&paint.bad(&migrations::migration_line(known)));

@@ -81,7 +81,7 @@ impl Service {
         match within(policy.deadlines.drain.min(DRAIN_LIMIT), "drain", leave(&**balancer, target)).await {
             Ok(()) => sleep(policy.settle.min(deadline.saturating_duration_since(Instant::now()))).await,
             Err(fault) => {
-                warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain")
+                warn!(service = %self.name, error = %Chain(&fault), "stopping without a complete drain");
             }
         }
     }
@@ -128,7 +128,7 @@ async fn leave(balancer: &dyn Balancer, target: &Target) -> Result<(), Fault> {
     let drain_time = loop {
         match balancer.leave(target).await {
             Err(fault) if fault.kind != FaultKind::Permanent => {
-                warn!(error = %Chain(&fault), "retrying the drain")
+                warn!(error = %Chain(&fault), "retrying the drain");
             }
             left => break left?,
         }

@@ -111,10 +111,13 @@ agent_pid() {
     systemctl show -p MainPID --value deployinatord
 }
 
-# A unit that is not installed yet will have the shutdown step itself.
+# A unit that is not installed yet will have the shutdown step itself. If a unit that the drop-in names starts after
+# the agent, the drop-in would create an ordering cycle.
 needs_shutdown_drop_in() {
     [ -w /etc/systemd/system ] && systemctl cat deployinatord > /dev/null &&
-        ! systemctl cat deployinatord | grep -q 'deployinatord shutdown'
+        ! systemctl cat deployinatord | grep -q 'deployinatord shutdown' &&
+        ! systemctl show -p Before deployinatord |
+        grep -Eq '[= ](caddy|haproxy|nginx|postgresql|mysql|mariadb|redis|redis-server)\.service'
 }
 
 restart_keeps_services() {

@@ -40,7 +40,9 @@ pub(super) async fn begin(session: &mut Session, args: &Setup) -> Result<Option<
     let record = &mut session.local.record;
     record.admin = admin;
     record.formed = session.members.is_ok();
-    record.rebuild.get_or_insert_default();
+    // A host that was reinstalled since the last run needs the backup again.
+    record.rebuild.take_if(|_| new.has_lost_state());
+    record.rebuild.get_or_insert_default().host = Some(new.ssh.clone());
     // A restored backup may list old hosts, which must stay out of the inventory.
     if let Ok(members) = &mut session.members {
         members.retain(|(name, _)| *name == new.name());

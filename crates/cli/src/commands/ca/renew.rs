@@ -29,6 +29,11 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     let otherwise =
         "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
     let session = session::existing(context, &args.ssh, otherwise).await?;
+    // The new CA would sign the keys that it is meant to lock out.
+    if session.local.record.pending_ca.is_some() {
+        let next = "finish it first: `deployinator ca replace`";
+        return Err(Failure::new(Exit::Rejected, "the replacement of the CA is unfinished", Some(next)));
+    }
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
     // A user whose own certificate has expired could not even remove a dead host.

@@ -39,11 +39,16 @@ pub(super) async fn run(context: &mut Context, args: &ReplaceCa) -> Result<u8, F
         risk: effect(&plan),
     }
     .confirm(args.yes)?;
+    let is_resumed = session.local.record.pending_ca.is_some();
     replace_ca::apply(&mut session, &plan).await?;
 
     let mut done = Done::plain("ca replace")
-        .line(format!("fleet {fleet} has a new CA, and no host trusts the old one: {hosts}"))
+        .line(format!("fleet {fleet} has a new CA, and none of its hosts trusts the old one: {hosts}"))
         .line(format!("you are its admin {}", plan.admin));
+    if is_resumed {
+        done = done
+            .line("this CA is from an earlier run; if its key may have leaked since, run the command again");
+    }
     done.details.extend(locked_out(&plan));
     let done = done
         .line("if a machine was stolen, also remove its SSH key from the hosts, and change the secrets")

@@ -212,7 +212,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "`setup`, HTTPS and host management, on hosts with sshd and systemd",
         when: When::Slow {
             share: 5,
-            minutes: 12,
+            minutes: 16,
             paths: &[
                 "provision",
                 "src/images/",

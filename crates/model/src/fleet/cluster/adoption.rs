@@ -240,7 +240,7 @@ impl ServiceContext<'_> {
         match service.secrets.current.filter(|version| version.incarnation == incarnation) {
             // An operator has set this version.
             Some(version) => {
-                service.completed.last_mut().into_iter().for_each(|it| it.secrets = Some(version))
+                service.completed.last_mut().into_iter().for_each(|it| it.secrets = Some(version));
             }
             None => service.review_adopted_secrets(&running),
         }

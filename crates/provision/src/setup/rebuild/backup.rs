@@ -74,6 +74,7 @@ impl Backup {
         let by = || Some(operator.clone().into());
         let current = session.client.cluster().await?.cluster;
         let rebuild = session.local.record.rebuild.get_or_insert_default();
+        let is_restored = rebuild.is_restored;
         let empty = rebuild.empty_cluster.get_or_insert_with(|| current.clone()).clone();
         session.local.save()?;
         if current == empty {
@@ -88,13 +89,16 @@ impl Backup {
             if cluster.cluster == empty { Err("the empty cluster still answers".into()) } else { Ok(cluster) }
         });
         // The recovery itself removes only voters.
-        for old in restored.await?.hosts.into_iter().filter(|it| self.non_voters.contains(&it.host)) {
+        for old in
+            restored.await?.hosts.into_iter().filter(|it| !is_restored && self.non_voters.contains(&it.host))
+        {
             let request = v1::RemoveHostRequest { host: old.host, by: by() };
             session.client.operate(Operation::RemoveHost(request)).await?;
         }
         // The backup has the user's policies.
         session.local.record.pending_policies.clear();
-        Ok(())
+        session.local.record.rebuild.get_or_insert_default().is_restored = true;
+        session.local.save()
     }
 }
 
