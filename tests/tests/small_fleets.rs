@@ -61,7 +61,28 @@ async fn an_older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
     site.run(&format!("cluster recover --from {backup} --lost {voter} --reason lost --yes")).await?;
     site.follow_hints().await?;
     assert_eq!(site.stage.history_at(0).await?.len(), 1);
+    assert!(!site.run("secrets list").await?.contains("cannot get"));
     site.deploy().await?;
+    site.follow_hints().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_restore_on_a_host_without_a_cluster_keeps_its_release_and_secrets() -> Result<()> {
+    let mut site = Site::start(2).await?;
+    let backup = site.stage.dir().join("fleet.backup").display().to_string();
+    site.run(&format!("cluster backup --to {backup}")).await?;
+    site.rotate_secret().await?;
+    site.deploy().await?;
+    let voter = site.stage.leader().await?;
+    site.power_off(voter)?;
+    site.stage.fleet.kill(1 - voter)?;
+    fs::remove_dir_all(site.state(1 - voter).join("raft"))?;
+    assert_eq!(reset(&site, 1 - voter)?.0, 0);
+    site.stage.fleet.start(1 - voter)?;
+
+    let restore = format!("cluster recover --from {backup} --lost h{} --reason lost --yes", voter + 1);
+    within("the agent restores the backup", async || site.run(&restore).await.ok()).await?;
     site.follow_hints().await
 }
 

@@ -58,7 +58,7 @@ pub fn without_majority(missing: &[String]) -> String {
     }
     format!(
         "if this lasts more than a few seconds, start the agents on {}. If those hosts are permanently \
-         lost, power them off, and preview a recovery: `deployinator cluster recover --lost {} --reason WHY --dry-run`",
+         lost and powered off, or have lost their log, preview a recovery: `deployinator cluster recover --lost {} --reason WHY --dry-run`",
         missing.join(", "),
         missing.join(" ")
     )

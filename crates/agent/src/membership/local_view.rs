@@ -1,19 +1,21 @@
-//! The state of this host alone, for `status` and `logs` while no agent has the cluster's state.
+//! The state of this host alone, for use while no agent has the cluster's state.
+
+use std::sync::Arc;
 
 use host::{clock, state_file::FileError};
 use model::{
     Revision,
     fleet::{Act, Command, Enrolment, Fleet, supported_level},
 };
-use std::sync::Arc;
 
 use super::{checkpoints, enrolment::enrolment, handle::Membership};
 use crate::{context::Context, services};
 
-/// The fleet that a new cluster would adopt from this host. Its revision is 0, so any replica is preferred to it.
-pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<Fleet, FileError> {
-    let running = membership.services.borrow().clone();
-    let own = enrolment(context, services::declarations(context, &running), None)?;
+/// The fleet that a new cluster would adopt from this host.
+pub(crate) fn adopt_own_host(context: &Context) -> Result<Fleet, FileError> {
+    let settings = context.configuration.settings();
+    let declares = settings.services.iter().map(|(name, it)| (name.clone(), services::declaration(it, it)));
+    let own = enrolment(context, declares.collect(), None)?;
     let act = Act::Enrol(Enrolment { holdings: checkpoints::holdings(context)?, system: None, ..own });
     let mut fleet = Fleet::default();
     fleet.level = supported_level();
@@ -21,6 +23,13 @@ pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<F
         Revision::default(),
         &Command { proposer: String::new(), sequence: 0, at: clock::wall(), act },
     );
+    Ok(fleet)
+}
+
+/// The state for `status` and `logs`. Its revision is 0, so any replica is preferred to it.
+pub(crate) fn local_view(context: &Context, membership: &Membership) -> Result<Fleet, FileError> {
+    let running = membership.services.borrow().clone();
+    let mut fleet = adopt_own_host(context)?;
     fleet.level = 0;
     for service in fleet.services.values_mut() {
         service.adoption = None;

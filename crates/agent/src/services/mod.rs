@@ -126,7 +126,7 @@ impl Services {
 
 /// The part of a service's configuration that this host declares to the fleet. Hosts are compared by port, probe and
 /// balancer before a rollout, so these come from `next`: the settings that the rollout would apply.
-fn declaration(applied: &config::Service, next: &config::Service) -> Declaration {
+pub(crate) fn declaration(applied: &config::Service, next: &config::Service) -> Declaration {
     Declaration {
         port: next.address.port(),
         probe: next.probe.as_ref().map(ToString::to_string),

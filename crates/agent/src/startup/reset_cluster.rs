@@ -58,10 +58,13 @@ pub(super) fn run(state_dir: &Path) -> Result<(), ResetError> {
     set_aside(state_dir, &path).map_err(|source| ResetError::Move { path: path.clone(), source })?;
     let host = node.and_then(|node| host_of(node.as_str())).map_or("HOST".to_owned(), String::from);
     println!("moved the cluster's files to {}; services, secrets and data are unchanged", path.display());
-    println!("  next: start the agent, unless systemd does, and follow `deployinator status`");
+    println!("  next: start the agent, unless systemd does; its new log needs free disk space");
     println!(
-        "  next: if that lists {host} as unreachable, remove its old record: \
-         `deployinator hosts remove {host} --reason WHY`"
+        "  next: follow `deployinator status`. It may ask for a recovery, or for a new grant of the secrets"
+    );
+    println!(
+        "  next: if it shows a leader, but {host} stays unreachable, remove the old identity, and leave this host \
+         as it is: `deployinator hosts remove {host} --reason WHY`"
     );
     Ok(())
 }

@@ -128,10 +128,12 @@ pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
     for (name, service) in &fleet.services {
         let (secrets, hosts) = (&service.secrets, || fleet.declaring(name));
         let waiting = hosts().filter(|(host, _)| secrets.is_used() && !secrets.is_granted(host));
+        let waiting: Vec<String> = waiting.map(|(host, _)| host.to_string()).collect();
+        let host = if let [only] = &waiting[..] { only.clone() } else { "HOST".to_owned() };
         notices.push(v1::Notice {
-            hosts: waiting.map(|(host, _)| host.to_string()).collect(),
+            hosts: waiting,
             text: format!(
-                "waits for a grant of the secrets of {name}. If you trust it: `deployinator secrets grant HOST --service {name}`"
+                "waits for a grant of the secrets of {name}. If you trust it: `deployinator secrets grant {host} --service {name}`"
             ),
         });
         let ahead = hosts().filter(|(_, here)| {

@@ -74,7 +74,7 @@ async fn bootstrap(context: &mut Context, args: Bootstrap) -> Result<u8, Failure
     Override {
         action: format!("form a cluster without {names}"),
         now: Vec::new(),
-        assumes: format!("{names} never joined a cluster"),
+        assumes: format!("{names} never joined a cluster, or will never start again"),
         risk: "if one of them is in another cluster, now or later, the two clusters act independently and \
              no safety guarantee holds between them"
             .into(),

@@ -249,6 +249,11 @@ impl ServiceContext<'_> {
 }
 
 impl Service {
+    /// Whether the adopted hosts run different releases, so that an operator must choose one.
+    pub(in crate::fleet) fn awaits_choice(&self) -> bool {
+        self.adoption.is_some() && self.mixed
+    }
+
     fn review_adopted_secrets(&mut self, running: &BTreeSet<Release>) {
         let Some(adoption) = self.adoption.as_mut().map(Arc::make_mut) else { return };
         let summary = &adoption.checkpoint.summary;

@@ -108,5 +108,6 @@ impl ServiceContext<'_> {
         for rollout in [self.service.active, self.service.next].into_iter().flatten() {
             self.update_secrets(rollout);
         }
+        self.prune_secrets();
     }
 }

@@ -51,6 +51,13 @@ impl Service {
     /// The release that a plain rollback from the last completed one returns to.
     #[must_use]
     pub fn rollback_target(&self) -> Option<&Release> {
+        // A rollback then undoes the push that the loss of the log has interrupted.
+        let is_new = |target: &Release| self.completed.iter().all(|known| known.id != target.id);
+        if self.awaits_choice()
+            && self.adoption.iter().flat_map(|it| &it.checkpoint.summary.targets).any(is_new)
+        {
+            return self.last_completed();
+        }
         let mut earlier = self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
         earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
     }

@@ -33,6 +33,10 @@ impl View<'_> {
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn restart(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        if self.service.awaits_choice() {
+            let text = "hosts run different releases, and a restart would change some: push the release that all should run";
+            return Err(Refusal::NotNow(text.into()));
+        }
         // A restart would wait forever for its own stuck host, so another one replaces it.
         let stalled = self
             .service

@@ -22,6 +22,7 @@ use crate::{
     grpc::public::dispatch::Dispatcher,
     membership::{
         handle::Membership,
+        local_view::adopt_own_host,
         recovery::{
             backup::{Backup, Voter},
             survey,
@@ -108,7 +109,11 @@ pub(super) async fn from_backup(
     };
     let (gone, by) = (recovery.lost.clone(), recovery.by.clone());
     let gives_way = other.map(|other| other.cluster);
-    let replaced = membership.filter(|_| closes).map(|it| it.link.node().state().borrow().clone());
+    let replaced = match membership {
+        Some(membership) => closes.then(|| membership.link.node().state().borrow().clone()),
+        // A host that was reset may be waiting for lost hosts, so no cluster has adopted its services yet.
+        None => Some(adopt_own_host(context).map_err(|error| Status::internal(error.to_string()))?.into()),
+    };
     Ok((
         response,
         RecoveryRequest { from: cluster, replaced, backup: Some(backup), gives_way, closes, gone, by },
