@@ -7,14 +7,15 @@ use rustix::process::Signal;
 use tests::{PATIENCE, Stage, by, client, done, hold, host, phase_of, policy, show, typed, web, within};
 use tonic::Code;
 
-/// Waits until the group has so many voters, none of them on these hosts, and nobody else; returns their hosts.
+/// Waits until the group has so many voters, none of them on these hosts, and no learner but a sole voter's; returns their hosts.
 async fn voters(stage: &Stage, at: usize, count: usize, none_of: &[String]) -> Result<Vec<String>> {
     let what = format!("{count} hosts vote, none of {none_of:?}");
     let settled = within(&what, async || {
         let shown = show(stage, at).await.ok().filter(|shown| !shown.stale)?;
         let hosts: Vec<String> = shown.voters.iter().map(|voter| voter.host.clone()).collect();
         let right = hosts.len() == count && !hosts.iter().any(|host| none_of.contains(host));
-        (right && shown.learners.is_empty()).then_some(hosts)
+        let learners = usize::from(count == 1 && shown.hosts.len() > 1);
+        (right && shown.learners.len() == learners).then_some(hosts)
     });
     match settled.await {
         Ok(hosts) => Ok(hosts),

@@ -159,8 +159,8 @@ async fn a_torn_file_is_never_guessed_at_and_the_service_runs_on() -> Result<()>
     let daemon = OneDaemon::new(stage.agent_program(), &agent.config);
     let state = agent.state.clone();
     for (file, what) in [
-        ("forming.json", "empty its state directory"),
-        ("services/web/ledger.json", "empty its state directory"),
+        ("forming.json", "move its state directory aside"),
+        ("services/web/ledger.json", "move its state directory aside"),
         ("raft/raft.redb", "join as a new node"),
     ] {
         let path = state.join(file);

@@ -135,6 +135,12 @@ async fn the_second_host_takes_over_and_the_old_voter_joins_it() -> Result<()> {
 async fn a_restarted_voter_commits_nothing_until_its_peer_has_timed_out() -> Result<()> {
     let mut site = Site::start(2).await?;
     let voter = site.stage.leader().await?;
+    let peer = site.stage.fleet.agents[1 - voter].address.to_string();
+    let file = site.state(voter).join("peers.json");
+    within("the voter records its peer", async || {
+        fs::read_to_string(&file).ok().filter(|it| it.contains(&peer))
+    })
+    .await?;
     site.stage.fleet.kill(voter)?;
     site.stage.fleet.signal(1 - voter, rustix::process::Signal::STOP)?;
     site.stage.fleet.start(voter)?;
