@@ -87,7 +87,6 @@ async fn s53_root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
         let replace = format!("{replace} --yes --admin carol");
         user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
         contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
-        contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
         user.shell(1, "chmod +x /usr/local/bin/deployinator; deployinator cluster show")?;
         contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
         contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;
@@ -128,6 +127,7 @@ async fn replace_without_a_dead_host(user: &mut Workstation) -> Result<()> {
     contains(&user.over_ssh("ca replace --yes", 5).await?, &[&without])?;
     let replace = format!("ca replace --yes {without}");
     let remove = suggested(&user.over_ssh(&replace, 1).await?, "hosts remove")?;
+    contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
     user.cli(&format!("{remove} --yes"), 0).await?;
     user.over_ssh(&replace, 0).await.map(drop)
 }
@@ -203,8 +203,13 @@ async fn s55_the_second_host_takes_over_from_a_lost_voter() -> Result<()> {
         keep_account(user, lost)?;
         let pids = user.hosts[survivor].pids_of("bin/serve")?;
 
-        // The power cut itself would fail the requests that are open on that host.
+        // The power cut itself would fail the requests that are open on that host. Its processes do not end at once.
         user.hosts[lost].switch_off();
+        within("the lost host accepts no connection", async || {
+            let address = (user.hosts[lost].address, 8080).into();
+            std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(1)).err()
+        })
+        .await?;
         let visitors = internet.visitors();
         let recover = within("status suggests a recovery", async || {
             suggested(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
