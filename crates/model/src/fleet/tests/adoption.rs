@@ -80,7 +80,7 @@ fn hosts_that_differ_stay_as_they_are_in_any_order() {
 fn hosts_that_differ_refuse_a_restart_and_roll_back_to_the_completed_release() {
     let old = half_rolled_out();
     let mut new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
-    assert_refused(&new.ask(Request::Restart), "different releases");
+    assert_refused(&new.ask(Request::Restart), "not now");
     new.ask(Request::Revert(Revert::default()));
     assert_eq!(new.rollout(new.active()).target, Some(release("a")));
     assert_eq!(new.part(new.active(), 1), PartState::Pending);
