@@ -161,7 +161,7 @@ async fn a_torn_file_is_never_guessed_at_and_the_service_runs_on() -> Result<()>
     for (file, what) in [
         ("forming.json", "move its state directory aside"),
         ("services/web/ledger.json", "move its state directory aside"),
-        ("raft/raft.redb", "join as a new node"),
+        ("raft/raft.redb", "deployinatord reset-cluster"),
     ] {
         let path = state.join(file);
         let whole = fs::read(&path).with_context(|| format!("read {}", path.display()))?;
