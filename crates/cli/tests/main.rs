@@ -8,6 +8,7 @@ mod fleets;
 mod follow;
 mod gates;
 mod hosts;
+mod init;
 mod json;
 mod logs;
 mod operating;

@@ -1,15 +1,21 @@
 //! `init`: writes a `deployinator.toml` for the project in the current folder.
 
+mod command;
 mod dockerfile;
+mod files;
+mod frameworks;
 mod mix;
+mod name;
+mod procfile;
 mod project;
+mod template;
 #[cfg(test)]
 mod tests;
 
 use std::{
+    env,
     fs::File,
     io::{self, Write as _},
-    path::Path,
 };
 
 use api::Exit;
@@ -29,9 +35,24 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         let _ = io::stdout().write_all(SCHEMA.as_bytes());
         return Ok(Exit::Done.code());
     }
-    let project = Project::detect(Path::new("."));
-    let written =
-        File::create_new(manifest::FILE).and_then(|mut file| file.write_all(project.manifest().as_bytes()));
+    let root = env::current_dir()
+        .map_err(|error| Failure::new(Exit::Failed, format!("find the current folder: {error}"), None))?;
+    let mut project = Project::detect(&root);
+    if let Some(service) = &args.service {
+        project.rename_services(service);
+    }
+    if let Some(port) = args.port {
+        project.set_port(port);
+    }
+    let services = project.service_names().map_err(|error| {
+        Failure::new(Exit::Rejected, error.to_string(), Some("choose a shorter --service"))
+    })?;
+    let name = match &args.name {
+        Some(name) => name.to_string(),
+        None => name::derive(&root, project.declared_name.as_deref()),
+    };
+    let text = template::render(&project, &name);
+    let written = File::create_new(manifest::FILE).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             let next = "edit it, or move it away and run init again";
@@ -39,7 +60,6 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         }
         _ => Failure::new(Exit::Failed, format!("write {}: {error}", manifest::FILE), None),
     })?;
-    let services = project.services();
     let names: Vec<String> = services.iter().map(ToString::to_string).collect();
     let mut done = Done::plain("init").line(format!(
         "wrote {} for {}: {}",
@@ -47,7 +67,8 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         project.kind,
         names.join(", ")
     ));
+    done.details.push(format!("the application is named {name}"));
     done.details.extend(project.notes.iter().cloned());
-    printer.done(&Done { services, ..done }.next(project.next_step()));
+    printer.done(&Done { services, ..done }.next(project.next_step(&name)));
     Ok(Exit::Done.code())
 }

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::project::read;
+use config::FIRST_UNPRIVILEGED_PORT;
+
+use super::files::read;
 
 /// The last stage of a Dockerfile.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +14,8 @@ pub(super) struct Dockerfile {
     pub(super) volumes: Vec<String>,
     /// It has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
+    /// Its command starts Thruster on the default port, 80, whatever it exposes.
+    pub(super) starts_thruster: bool,
     /// It copies `deployinator.toml` or the whole project.
     pub(super) copies_manifest: bool,
 }
@@ -21,6 +25,16 @@ impl Dockerfile {
         ["Dockerfile", "Containerfile"]
             .into_iter()
             .find_map(|name| Some(Self::parse(name, &read(root, name)?)))
+    }
+
+    /// The first exposed port on which an image can listen.
+    pub(super) fn port(&self) -> Option<u16> {
+        self.ports.iter().copied().find(|port| *port >= FIRST_UNPRIVILEGED_PORT)
+    }
+
+    /// The first exposed port, if all are privileged.
+    pub(super) fn low_port(&self) -> Option<u16> {
+        self.ports.first().copied().filter(|_| self.port().is_none())
     }
 
     fn parse(name: &'static str, text: &str) -> Self {
@@ -58,7 +72,11 @@ impl Dockerfile {
                     let paths = words.iter().flat_map(|word| word.split(['[', ']', '"', ',']));
                     current.volumes.extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
                 }
-                ("CMD" | "ENTRYPOINT", _) => current.has_command = true,
+                ("CMD" | "ENTRYPOINT", _) => {
+                    current.has_command = true;
+                    current.starts_thruster = line.split([' ', '"', '/']).any(|word| word == "thrust")
+                        && !text.contains("HTTP_PORT");
+                }
                 ("COPY" | "ADD", [from @ .., to]) => {
                     current.copies_manifest |= match source {
                         // A folder of an earlier stage is usually the whole application if it keeps its path.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::project::read;
+use super::files::{code, mentions};
 
 #[derive(Debug)]
 pub(super) struct Mix {
@@ -26,24 +26,17 @@ impl Mix {
             let name = name_at(after(&module, "defmodule").next()?)?;
             module.contains("def migrate").then(|| name.to_owned())
         });
-        let mentions = |file, word| code(root, file).is_some_and(|text| text.contains(word));
         Some(Self {
             release: release.map(str::to_owned),
             migration_module,
             // An umbrella project has its dependencies only in the lock file.
-            uses_phoenix: project.contains("{:phoenix,") || mentions("mix.lock", "\"phoenix\":"),
-            uses_ecto: project.contains("{:ecto_sql,") || mentions("mix.lock", "\"ecto_sql\":"),
-            is_distributed: mentions("rel/env.sh.eex", "RELEASE_DISTRIBUTION=")
-                || mentions("rel/vm.args.eex", "-name")
-                || mentions("rel/vm.args.eex", "-sname"),
+            uses_phoenix: project.contains("{:phoenix,") || mentions(root, "mix.lock", "\"phoenix\":"),
+            uses_ecto: project.contains("{:ecto_sql,") || mentions(root, "mix.lock", "\"ecto_sql\":"),
+            is_distributed: mentions(root, "rel/env.sh.eex", "RELEASE_DISTRIBUTION=")
+                || mentions(root, "rel/vm.args.eex", "-name")
+                || mentions(root, "rel/vm.args.eex", "-sname"),
         })
     }
-}
-
-/// A file without its comment lines.
-fn code(root: &Path, file: &str) -> Option<String> {
-    let text = read(root, file)?;
-    Some(text.lines().filter(|line| !line.trim_start().starts_with('#')).collect::<Vec<_>>().join("\n"))
 }
 
 /// The text after each occurrence of `word`. `app:` does not match `otp_app:`.

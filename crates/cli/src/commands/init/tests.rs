@@ -3,6 +3,9 @@ use std::{collections::BTreeSet, fs};
 use super::*;
 
 const MIX: (&str, &str) = ("mix.exs", "def project, do: [app: :shop]");
+const RAILS: [(&str, &str); 2] = [("config/application.rb", ""), ("bin/rails", "")];
+const MANAGE: (&str, &str) = ("manage.py", "setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings.dev')");
+const IMAGE: (&str, &str) = ("Dockerfile", "FROM a\nEXPOSE 5000\nCMD [\"serve\"]");
 
 fn detect(files: &[(&str, &str)]) -> Project {
     let dir = tempfile::tempdir().unwrap();
@@ -15,9 +18,26 @@ fn detect(files: &[(&str, &str)]) -> Project {
 
 /// The manifest for a project with these files. It must be valid.
 fn manifest(files: &[(&str, &str)]) -> String {
-    let text = detect(files).manifest();
+    let text = template::render(&detect(files), "shop");
     assert!(manifest::parse(text.as_bytes()).unwrap().application().unwrap().is_some(), "{text}");
     text
+}
+
+/// The valid manifest of a project, followed by its notes.
+fn output(files: &[(&str, &str)]) -> String {
+    manifest(files) + &detect(files).notes.join("\n")
+}
+
+#[track_caller]
+fn assert_output(files: &[(&str, &str)], parts: &[&str]) {
+    let text = output(files);
+    for part in parts {
+        assert!(text.contains(part), "{part} is missing in:\n{text}");
+    }
+}
+
+fn rails_with<'a>(file: (&'a str, &'a str)) -> [(&'a str, &'a str); 3] {
+    [RAILS[0], RAILS[1], file]
 }
 
 #[test]
@@ -153,14 +173,14 @@ fn the_next_step_pushes_what_the_project_builds() {
         (&[flake], "a Nix flake", "nix build`, then preview a push: `deployinator push ./result "),
         (&[MIX, ("flake.nix", "devShells.default = mkShell { };")], "Elixir", "push "),
         (&[MIX, flake], "a Nix flake with Elixir", "push ./result "),
-        (&[("Dockerfile", "FROM a"), flake], "a Dockerfile", "push docker-daemon:app "),
+        (&[("Dockerfile", "FROM a"), flake], "a Dockerfile", "push docker-daemon:shop "),
     ];
     for (files, kind, next_step) in projects {
         let project = detect(files);
         assert_eq!(project.kind, kind);
-        assert!(project.next_step().contains(next_step), "{}", project.next_step());
+        assert!(project.next_step("shop").contains(next_step), "{}", project.next_step("shop"));
         assert_eq!(
-            project.next_step().contains("docker build --platform linux/amd64"),
+            project.next_step("shop").contains("docker build --platform linux/amd64"),
             kind == "a Dockerfile"
         );
         assert_eq!(project.notes.concat().contains("cp deployinator.toml $out/"), files.contains(&flake));
@@ -185,5 +205,148 @@ fn the_schema_has_exactly_the_keys_that_are_valid() {
             described["properties"].as_object().unwrap().keys().map(String::as_str).collect(),
             "{table}"
         );
+    }
+}
+
+#[test]
+fn python_procfile_finds_vendored_programs() {
+    let procfile = ("Procfile", "web: gunicorn shop.wsgi\nworker: rq worker\nrelease: python up.py");
+    for marker in [MANAGE, ("requirements.txt", "")] {
+        assert_output(
+            &[marker, procfile, ("package.json", "{}")],
+            &[
+                r#"PATH = "vendor/bin:"#,
+                r#"["python3", "-m", "gunicorn", "shop.wsgi"]"#,
+                r#"["python3", "up.py"]"#,
+            ],
+        );
+    }
+    assert_output(&[MANAGE, procfile, IMAGE], &[r#"["gunicorn", "shop.wsgi"]"#]);
+}
+
+#[test]
+fn django_gets_production_settings() {
+    let settings =
+        ("shop/settings/production.py", "STATIC_ROOT = 'a'\nENGINE = 'django.db.backends.sqlite3'");
+    assert_output(&[MANAGE, settings], &[r#"= "shop.settings.production""#, "collectstatic", "SQLite"]);
+}
+
+#[test]
+fn procfile_replaces_cmd_except_on_heroku() {
+    let procfile = ("Procfile", "web: shop");
+    assert_output(&[IMAGE, procfile], &["\ncommand = [\"shop\"]", "instead of the image's CMD"]);
+    assert_output(&[IMAGE, procfile, ("heroku.yml", "")], &["\n# command = ", "CMD runs instead"]);
+}
+
+#[test]
+fn procfile_of_workers_keeps_web() {
+    let procfile = ("Procfile", "worker: jobs");
+    assert_output(
+        &[IMAGE, procfile],
+        &["[service.web]\n# Runs the image's CMD", "port = 5000", "[service.worker]\ncommand"],
+    );
+    assert_output(&rails_with(procfile), &["puma", r#"["jobs"]"#]);
+    assert!(!output(&[("Dockerfile", "FROM a\nCMD jobs"), procfile]).contains("port"));
+}
+
+#[test]
+fn procfile_release_applies_to_node_image() {
+    assert_output(&[IMAGE, ("package.json", "{}"), ("Procfile", "release: up")], &[r#"migrate = ["up"]"#]);
+}
+
+#[test]
+fn procfile_accepts_cr_and_no_break_spaces() {
+    let plain = manifest(&[("Procfile", "web: serve -p $PORT\nworker: jobs -v")]);
+    for text in
+        ["# shop\rweb: serve -p $PORT\rworker: jobs -v\r", "web: serve\u{a0}-p $PORT\nworker: jobs\u{202f}-v"]
+    {
+        assert_eq!(manifest(&[("Procfile", text)]), plain);
+    }
+}
+
+#[test]
+fn bundle_exec_replaces_the_shell() {
+    assert_output(&[("Procfile", "web: bundle exec puma -p $PORT")], &["exec bundle exec puma"]);
+    assert_output(&[("Procfile", "web: exec bundle exec puma")], &[r#""exec bundle exec puma""#]);
+}
+
+#[test]
+fn procfile_problems_get_notes() {
+    for (text, note) in [
+        ("w\0e\0b\0", "save it as UTF-8"),
+        ("web: a\u{a0}b", "no-break spaces"),
+        ("web: flask db upgrade; serve", "move that step to migrate"),
+        ("cache: redis-server", "separate Redis"),
+    ] {
+        assert_output(&[("Procfile", text)], &[note]);
+    }
+}
+
+#[test]
+fn thruster_is_left_out_unless_it_has_a_port() {
+    assert_output(&[("Procfile", "web: ./bin/thrust bin/start")], &[r#"["bin/start"]"#, "left thrust out"]);
+    assert_output(&[("Procfile", "web: HTTP_PORT=$PORT thrust bin/start")], &["thrust bin/start"]);
+    let dockerfile = ("Dockerfile", "FROM a\nEXPOSE 3000\nCMD [\"./bin/thrust\", \"bin/start\"]");
+    assert_output(&rails_with(dockerfile), &["\ncommand = [\"bundle\""]);
+}
+
+#[test]
+fn next_pages_are_writable_only_in_an_image() {
+    let package = ("package.json", r#"{"dependencies": {"next": "14"}}"#);
+    assert_output(&[package, IMAGE], &[r#"writable = [".next/cache", ".next/server"]"#]);
+    assert_output(&[package], &[r#"writable = [".next/cache"]"#, "isrFlushToDisk"]);
+}
+
+#[test]
+fn node_avoids_development_commands() {
+    let package = ("package.json", r#"{"scripts": {"start": "nest start", "start:prod": "node dist/a"}}"#);
+    assert_output(&[package], &[r#"["node", "dist/a"]"#]);
+    assert_output(&[package, ("Dockerfile", "FROM nginx\nEXPOSE 80")], &["# Runs the image's CMD"]);
+}
+
+#[test]
+fn laravel_is_not_node() {
+    let files = [("artisan", ""), ("composer.json", "{}"), ("package.json", "{}"), ("app/Jobs/A.php", "")];
+    assert_eq!(detect(&files).kind, "Laravel");
+    assert_output(&files, &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work", "the same user"]);
+}
+
+#[test]
+fn rails_migrates_without_database_yml() {
+    assert_output(&rails_with(("db/migrate/1.rb", "")), &["db:migrate"]);
+}
+
+#[test]
+fn persistent_folders_get_a_warning() {
+    let warning = "a persistent folder is not shared between hosts";
+    assert_output(&rails_with(("config/storage.yml", "")), &[warning]);
+    assert_output(&rails_with(("config/database.yml", "database: storage/shop.sqlite3")), &[warning]);
+    assert_output(&[("Dockerfile", "FROM a\nVOLUME /uploads")], &[warning]);
+    assert!(!output(&RAILS).contains(warning));
+}
+
+#[test]
+fn name_is_the_first_distinctive_one() {
+    let dir = tempfile::tempdir().unwrap();
+    for repository in ["wiki", "app"] {
+        fs::create_dir_all(dir.path().join(repository).join(".git")).unwrap();
+    }
+    let long = "x".repeat(80);
+    for (folder, expected) in [
+        ("_Corner Shop.v2", "corner-shop-v2"),
+        ("wiki/apps/api", "wiki-api"),
+        ("app", "acme-blog"),
+        (long.as_str(), &long[..63]),
+    ] {
+        assert_eq!(name::derive(&dir.path().join(folder), Some("@acme/blog")), expected);
+    }
+}
+
+#[test]
+fn generic_names_get_a_random_suffix() {
+    for root in ["/app", "/", "/商店"].map(std::path::Path::new) {
+        let first = name::derive(root, Some("my-app2"));
+        assert!(first.starts_with("app-"), "{first}");
+        assert_ne!(first, name::derive(root, Some("my-app2")));
     }
 }

@@ -1,0 +1,21 @@
+//! Reads a project's text files.
+
+use std::{fs, path::Path};
+
+pub(super) fn read(root: &Path, file: &str) -> Option<String> {
+    model::text::decode(&fs::read(root.join(file)).ok()?).ok()
+}
+
+/// A file without its comment lines.
+pub(super) fn code(root: &Path, file: &str) -> Option<String> {
+    let text = read(root, file)?;
+    Some(text.lines().filter(|line| !line.trim_start().starts_with('#')).collect::<Vec<_>>().join("\n"))
+}
+
+pub(super) fn mentions(root: &Path, file: &str, word: &str) -> bool {
+    code(root, file).is_some_and(|text| text.contains(word))
+}
+
+pub(super) fn has_any(root: &Path, paths: &[&str]) -> bool {
+    paths.iter().any(|path| root.join(path).exists())
+}

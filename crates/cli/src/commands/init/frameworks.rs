@@ -1,0 +1,274 @@
+//! Recognises frameworks by their files, and supplies their usual settings.
+
+use std::path::Path;
+
+use super::{
+    command::{from_shell, words},
+    files::{code, has_any, mentions, read},
+    mix::Mix,
+    project::{Artifact, Project, Service, WEB},
+};
+
+const WORKER: &str = "worker";
+
+/// A release's `PATH` replaces that of the hosts. The last folder is for NixOS.
+const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/bin";
+
+const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
+
+const ELIXIR_COMMENT: &str = "\
+# Without distribution, several copies can run on a host. To turn it on, first make RELEASE_COOKIE a secret.
+# tmp is relative to the working directory, DEPLOYINATOR_ROOT.
+";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Framework {
+    Rails,
+    Django,
+    Laravel,
+    Elixir,
+    Node,
+    Python,
+}
+
+pub(super) fn detect(root: &Path, is_image: bool) -> Option<Project> {
+    rails(root)
+        .or_else(|| django(root))
+        .or_else(|| laravel(root))
+        .or_else(|| elixir(root))
+        .or_else(|| node(root, is_image))
+        .or_else(|| root.join("requirements.txt").exists().then(|| python(root, "")))
+}
+
+fn rails(root: &Path) -> Option<Project> {
+    let application = read(root, "config/application.rb").filter(|_| root.join("bin/rails").exists())?;
+    let workers = [
+        (root.join("bin/jobs").exists(), "bin/jobs"),
+        (mentions(root, "Gemfile", "sidekiq"), "bundle exec sidekiq"),
+        (mentions(root, "Gemfile", "good_job"), "bundle exec good_job start"),
+        (mentions(root, "Gemfile", "delayed_job"), "bin/rails jobs:work"),
+    ];
+    let worker = workers
+        .into_iter()
+        .find_map(|(is_used, command)| is_used.then(|| Service::new(WORKER, words(command))));
+    // Many projects keep database.yml out of their repository.
+    let has_database = has_any(root, &["config/database.yml", "db/migrate"]);
+    let has_storage =
+        root.join("config/storage.yml").exists() || mentions(root, "config/database.yml", "storage/");
+    Some(Project {
+        kind: "Rails".into(),
+        framework: Some(Framework::Rails),
+        declared_name: application.lines().find_map(|line| line.strip_prefix("module ")).map(str::to_owned),
+        build_note: Some(
+            "the release must contain its gems and compiled assets, unless the hosts have them".into(),
+        ),
+        migrate: has_database.then(|| words("bin/rails db:migrate")),
+        environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
+        services: [Service::new(WEB, words("bundle exec puma"))].into_iter().chain(worker).collect(),
+        health_path: mentions(root, "config/routes.rb", "rails/health").then_some("/up"),
+        writable: vec!["log", "tmp", "tmp/pids"],
+        persistent: has_storage.then_some("storage").into_iter().collect(),
+        ..Project::default()
+    })
+}
+
+fn django(root: &Path) -> Option<Project> {
+    let manage = code(root, "manage.py")?;
+    let (_, after) = manage.split_once("DJANGO_SETTINGS_MODULE")?;
+    // The variable's name ends at the first quote, and its value is between the next two.
+    let module = after.split(['"', '\'']).nth(2);
+    let package = module.and_then(|module| module.split('.').next());
+    let application = match package.filter(|package| root.join(package).join("wsgi.py").exists()) {
+        Some(package) => format!("{package}.wsgi"),
+        None => "django.core.wsgi:get_wsgi_application()".to_owned(),
+    };
+    let mut project = Project {
+        kind: "Django".into(),
+        framework: Some(Framework::Django),
+        declared_name: package.map(str::to_owned),
+        migrate: Some(words("python3 manage.py migrate --noinput")),
+        services: vec![Service::new(WEB, [words("python3 -m gunicorn"), vec![application]].concat())],
+        ..python(root, "gunicorn ")
+    };
+    if let Some(module) = module {
+        let module = production_settings(root, module).unwrap_or_else(|| module.to_owned());
+        if mentions(root, &module_file(&module), "STATIC_ROOT") {
+            project.notes.push("the release must contain the output of `manage.py collectstatic`".into());
+        }
+        if mentions(root, &module_file(&module), "backends.sqlite3") {
+            project.notes.push(SQLITE_NOTE.into());
+        }
+        project.environment.insert(0, ("DJANGO_SETTINGS_MODULE", module));
+    }
+    Some(project)
+}
+
+/// If a project has several modules of settings, `manage.py` names the one with `DEBUG`.
+fn production_settings(root: &Path, module: &str) -> Option<String> {
+    let prefix = ["dev", "development", "local"]
+        .into_iter()
+        .find_map(|end| module.strip_suffix(end))
+        .map_or_else(|| format!("{module}."), str::to_owned);
+    ["production", "prod"]
+        .into_iter()
+        .map(|name| format!("{prefix}{name}"))
+        .find(|module| root.join(module_file(module)).exists())
+}
+
+fn module_file(module: &str) -> String {
+    format!("{}.py", module.replace('.', "/"))
+}
+
+/// `extra_packages` is empty, or ends with a space.
+fn python(root: &Path, extra_packages: &str) -> Project {
+    let is_package = !root.join("requirements.txt").exists() && root.join("pyproject.toml").exists();
+    let packages = if is_package { "." } else { "-r requirements.txt" };
+    let mut environment = vec![("PYTHONPATH", "vendor".into()), ("PYTHONUNBUFFERED", "1".into())];
+    if root.join("Procfile").exists() {
+        environment.push(("PATH", format!("vendor/bin:{SYSTEM_PATH}")));
+    }
+    Project {
+        kind: "Python".into(),
+        framework: Some(Framework::Python),
+        build_note: Some(format!(
+            "install your packages into the release, with the same Python as on the hosts: `pip install --target vendor {extra_packages}{packages}`"
+        )),
+        environment,
+        ..Project::default()
+    }
+}
+
+/// Debian has no `python`, and the scripts in `vendor/bin` name the interpreter of the machine that installed them.
+pub(super) fn with_host_python(command: &str) -> String {
+    match command.split_once(' ').unwrap_or((command, "")) {
+        ("python", arguments) => format!("python3 {arguments}"),
+        ("gunicorn" | "uvicorn" | "celery" | "flask", _) => format!("python3 -m {command}"),
+        _ => command.to_owned(),
+    }
+}
+
+fn laravel(root: &Path) -> Option<Project> {
+    let composer = read(root, "composer.json").filter(|_| root.join("artisan").exists())?;
+    // `artisan serve` is only for development.
+    let (server, command) = if composer.contains("laravel/octane") {
+        ("Octane's server", "php artisan octane:start --host=0.0.0.0 --port=$PORT")
+    } else {
+        ("FrankenPHP", "frankenphp php-server --root public --listen :$PORT")
+    };
+    let worker =
+        root.join("app/Jobs").exists().then(|| Service::new(WORKER, words("php artisan queue:work")));
+    let needs =
+        if mentions(root, "Procfile", "web:") { "PHP".to_owned() } else { format!("PHP and {server}") };
+    Some(Project {
+        kind: "Laravel".into(),
+        framework: Some(Framework::Laravel),
+        build_note: Some(format!(
+            "the release must contain vendor and compiled assets, and the hosts need {needs}"
+        )),
+        notes: vec!["set the secret APP_KEY, and the database's DB_ variables".into(), SQLITE_NOTE.into()],
+        migrate: Some(words("php artisan migrate --force")),
+        environment: vec![
+            ("APP_ENV", "production".into()),
+            ("APP_DEBUG", "false".into()),
+            ("LOG_CHANNEL", "stderr".into()),
+        ],
+        services: [Service::new(WEB, from_shell(command))].into_iter().chain(worker).collect(),
+        health_path: mentions(root, "bootstrap/app.php", "health: '/up'").then_some("/up"),
+        writable: vec!["storage", "bootstrap/cache"],
+        persistent: vec!["storage/app"],
+        ..Project::default()
+    })
+}
+
+fn elixir(root: &Path) -> Option<Project> {
+    let mix = Mix::find(root)?;
+    let mut notes = Vec::new();
+    let name = mix.release.clone().unwrap_or_else(|| {
+        notes.push("mix.exs names no release: replace NAME in the commands".into());
+        "NAME".into()
+    });
+    let mut environment = vec![
+        ("LANG", "C.UTF-8".into()),
+        ("ERL_CRASH_DUMP", "tmp/erl_crash.dump".into()),
+        ("RELEASE_TMP", "tmp".into()),
+        ("RELEASE_DISTRIBUTION", "none".into()),
+    ];
+    if mix.is_distributed {
+        // A known cookie would let anyone who can reach the node run code on it.
+        notes.push(
+            "a file in rel turns distribution on: set the secret RELEASE_COOKIE, and give each copy on a host its own node name"
+                .into(),
+        );
+    } else {
+        // The start script needs a value, and Nix's `mixRelease` removes the release's own.
+        environment.push(("RELEASE_COOKIE", "unused".into()));
+    }
+    if mix.uses_phoenix {
+        environment.push(("PHX_SERVER", "true".into()));
+        notes.push(
+            "set what config/runtime.exs reads, such as PHX_HOST and the secret SECRET_KEY_BASE".into(),
+        );
+        notes.push("the release must contain its compiled assets".into());
+    }
+    if mix.uses_ecto && mix.migration_module.is_none() {
+        notes.push(format!("set migrate to a `bin/{name} eval` that runs Ecto's migrations"));
+    }
+    Some(Project {
+        kind: if mix.uses_phoenix { "Phoenix" } else { "Elixir" }.into(),
+        framework: Some(Framework::Elixir),
+        declared_name: mix.release,
+        notes,
+        migrate: mix.migration_module.map(|module| words(&format!("bin/{name} eval {module}.migrate()"))),
+        environment,
+        environment_comment: ELIXIR_COMMENT,
+        services: vec![Service::new(WEB, words(&format!("bin/{name} start")))],
+        writable: vec!["tmp"],
+        artifact: Artifact::MixRelease(name),
+        ..Project::default()
+    })
+}
+
+/// Runs the start script's command itself, because npm does not pass SIGTERM on reliably.
+fn node(root: &Path, is_image: bool) -> Option<Project> {
+    let package: serde_json::Value = serde_json::from_str(&read(root, "package.json")?).ok()?;
+    let script =
+        |name: &str| package["scripts"][name].as_str().filter(|it| !it.trim().is_empty()).map(from_shell);
+    // In NestJS, `start` compiles the project first.
+    let start = script("start:prod").or_else(|| script("start"));
+    // Projects in other languages have a package.json for their assets.
+    let others = ["composer.json", "Gemfile", "requirements.txt", "pyproject.toml", "go.mod", "Cargo.toml"];
+    if start.is_none() && has_any(root, &others) {
+        return None;
+    }
+    let main = package["main"]
+        .as_str()
+        .or(["server.js", "index.js"].into_iter().find(|file| root.join(file).exists()));
+    let command = start.or_else(|| Some(vec!["node".to_owned(), main?.to_owned()]));
+    let mut project = Project {
+        kind: "Node.js".into(),
+        framework: Some(Framework::Node),
+        declared_name: package["name"].as_str().map(str::to_owned),
+        build_note: Some("the release must contain node_modules and your build's output".into()),
+        // An image's PATH lacks node_modules/.bin.
+        migrate: script("migrate").map(|command| if is_image { words("npm run migrate") } else { command }),
+        environment: vec![
+            ("NODE_ENV", "production".into()),
+            ("PATH", format!("node_modules/.bin:{SYSTEM_PATH}")),
+        ],
+        services: command.map(|command| Service::new(WEB, command)).into_iter().collect(),
+        ..Project::default()
+    };
+    if project.migrate.is_none() && root.join("prisma/migrations").exists() {
+        project.notes.push("migrate should run `prisma migrate deploy`".into());
+    }
+    if package["dependencies"]["next"].is_string() {
+        project.writable.push(".next/cache");
+        // Only an image's writable folders start with their files. Elsewhere this would hide the built pages.
+        if is_image {
+            project.writable.push(".next/server");
+        } else {
+            project.notes.push("Next.js cannot save revalidated pages in the read-only .next/server: set experimental.isrFlushToDisk to false in its configuration, or push an image".into());
+        }
+    }
+    Some(project)
+}
