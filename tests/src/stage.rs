@@ -240,6 +240,7 @@ impl Stage {
             basis: None,
             also: Vec::new(),
             downtime: Default::default(),
+            rename_from: None,
         };
         let mut client = client(self.fleet.agents[number].address).await?;
         Ok(client.push(request).await.map(tonic::Response::into_inner))

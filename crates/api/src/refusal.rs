@@ -8,6 +8,7 @@ use model::{ServiceName, fleet::Refusal, output::redact};
 use serde_json::Value;
 use tonic::{Code, Status, metadata::MetadataValue};
 
+pub use self::hints::second_application;
 use crate::{convert::Invalid, exit::Exit, responses::Stale};
 
 /// Metadata key of the command line's exit code.

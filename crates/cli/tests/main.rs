@@ -11,6 +11,7 @@ mod hosts;
 mod init;
 mod json;
 mod logs;
+mod new_keys;
 mod operating;
 mod policy;
 mod readers;

@@ -25,7 +25,7 @@ use crate::{
     resolve::service as resolve,
     section::{Section, key_name},
     tree::{self, Node},
-    values::{command, duration, kind, number, one_of},
+    values::{command, duration, kind, name, number, one_of},
 };
 
 const FILE: &str = "deployinator.toml";
@@ -110,6 +110,7 @@ impl Application {
         for key in ["schema", "environment"] {
             root.read(key, table);
         }
+        let application_name = root.read("name", name).optional().flatten();
         let tasks = tasks(&mut root);
         if document.contains_key("contract") && !document.contains_key("schema") {
             root.report_key("contract", "needs a [schema] table, which says when it may run");
@@ -136,6 +137,7 @@ impl Application {
         let (recorded, services): (Vec<_>, Vec<_>) = services.into_iter().unzip();
         let task = |key: &str| Some((key.to_owned(), document.get(key)?.to_string()));
         let record = record::Definition {
+            name: application_name,
             tasks: TASKS.into_iter().filter_map(task).collect(),
             services: recorded,
             fallback: None,
@@ -164,6 +166,7 @@ impl Application {
                     && read_keys(other.keys.iter(), service).as_ref() == Ok(definition)
             };
         self.services.len() == record.services.len()
+            && self.record.name == record.name
             && record.fallback.is_none()
             && self.record.services.iter().zip(&self.services).zip(&record.services).all(is_same)
             && read_keys(record.tasks.iter(), tasks).as_ref() == Ok(&self.tasks)
@@ -262,7 +265,7 @@ fn table(value: &Value) -> Result<(), String> {
 fn misplaced_key(key: &str) -> Option<String> {
     if HOST_KEYS.contains(&key) {
         Some("only the hosts can set it; move it to this service's table in their /etc/deployinator".into())
-    } else if TASKS.contains(&key) || key == "version" {
+    } else if TASKS.contains(&key) || ["version", "name"].contains(&key) {
         Some("belongs at the top of the file, before the first table".into())
     } else {
         fragment::is_policy(key).then(fragment::policy_key_hint)

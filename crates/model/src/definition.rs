@@ -9,13 +9,44 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Release, ServiceName};
+use crate::{ApplicationName, Release, ServiceName, fleet::LEVEL_5};
+
+/// The keys that were added after release 0.4.0. Older agents cannot read a file that has one.
+pub const NEW_KEYS: &[NewKey] = &[NewKey { path: "name", level: LEVEL_5 }];
+
+/// A key of `deployinator.toml` that needs a fleet level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewKey {
+    /// `KEY` at the top of the file, or `service.KEY` in any service's table.
+    pub path: &'static str,
+    pub level: u32,
+}
+
+impl NewKey {
+    /// The key as it is written in its table.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.path.strip_prefix("service.").unwrap_or(self.path)
+    }
+
+    /// The refusal of a fleet below the key's level. `upgrade` says how to reach it.
+    #[must_use]
+    pub fn refusal(self, upgrade: &str) -> String {
+        format!(
+            "the key \"{}\" in deployinator.toml needs fleet level {}: {upgrade}, or delete the key",
+            self.name(),
+            self.level
+        )
+    }
+}
 
 /// Values as TOML, by key.
 pub type Keys = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Definition {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<ApplicationName>,
     /// The commands `migrate` and `contract`.
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     pub tasks: Keys,
@@ -32,6 +63,20 @@ impl Definition {
     pub fn migrates(&self) -> bool {
         self.tasks.contains_key("migrate")
     }
+
+    /// Of the [`NEW_KEYS`] that are set, the one that needs the highest fleet level.
+    #[must_use]
+    pub fn newest_key(&self) -> Option<NewKey> {
+        NEW_KEYS.iter().copied().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)
+    }
+
+    fn sets(&self, path: &str) -> bool {
+        match path.strip_prefix("service.") {
+            Some(key) => self.services.iter().any(|service| service.keys.contains_key(key)),
+            None if path == "name" => self.name.is_some(),
+            None => self.tasks.contains_key(path),
+        }
+    }
 }
 
 /// A `[service.NAME]` table, without its variables.
@@ -47,6 +92,11 @@ pub struct ServiceDefinition {
 }
 
 impl Release {
+    #[must_use]
+    pub fn application(&self) -> Option<&ApplicationName> {
+        self.definition.as_ref()?.name.as_ref()
+    }
+
     /// The services that this release defines, in order.
     pub fn services(&self) -> impl Iterator<Item = &ServiceDefinition> {
         self.definition.iter().flat_map(|definition| &definition.services)

@@ -33,6 +33,10 @@ fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
         "must not be empty"
     } else if value.len() > NAME_LIMIT_BYTES {
         "must be at most 63 bytes long"
+    } else if kind == "application"
+        && !value.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
+    {
+        "may contain only lower-case letters, digits, `-` and `_`"
     } else if !value.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
         "may contain only letters, digits, `-`, `_` and `.`"
     } else if !value.starts_with(|c: char| c.is_ascii_alphanumeric()) {
@@ -93,6 +97,10 @@ name! {
 name! {
     /// The name of a service.
     ServiceName, "service"
+}
+name! {
+    /// The `name` in a `deployinator.toml`.
+    ApplicationName, "application"
 }
 name! {
     /// The id that a cluster gets when it forms. Peers with a different id are refused.

@@ -122,8 +122,9 @@ impl Client {
     /// Fails if the push would be refused, there is no quorum, or no agent is reachable.
     pub async fn preview_push(&self, push: v1::PushRequest) -> Result<v1::PreviewPushResponse, ClientError> {
         let what = format!("preview a push of {} to {}", push.source, services_of(&push));
-        let v1::PushRequest { service, source, policy, also, downtime, .. } = push;
-        let request = v1::PreviewPushRequest { service, source, policy, release: None, also, downtime };
+        let v1::PushRequest { service, source, policy, also, downtime, rename_from, .. } = push;
+        let request =
+            v1::PreviewPushRequest { service, source, policy, release: None, also, downtime, rename_from };
         let call = async |mut stub: Stub<Signing>| stub.preview_push(request.clone()).await;
         self.call(CallInfo::query(Call::PreviewPush, what), call).await
     }

@@ -16,7 +16,7 @@ fn keys(settings: Vec<v1::Setting>) -> Keys {
 }
 
 impl From<&Definition> for v1::Definition {
-    fn from(Definition { tasks, services, fallback }: &Definition) -> Self {
+    fn from(Definition { name, tasks, services, fallback }: &Definition) -> Self {
         let service =
             |ServiceDefinition { name, line, keys, soak }: &ServiceDefinition| v1::ServiceDefinition {
                 service: name.to_string(),
@@ -25,6 +25,7 @@ impl From<&Definition> for v1::Definition {
                 soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
             };
         Self {
+            name: name.as_ref().map(ToString::to_string),
             tasks: settings(tasks),
             services: services.iter().map(service).collect(),
             fallback: fallback.as_ref().map(service),
@@ -34,12 +35,13 @@ impl From<&Definition> for v1::Definition {
 
 impl TryFrom<v1::Definition> for Definition {
     type Error = Invalid;
-    fn try_from(v1::Definition { tasks, services, fallback }: v1::Definition) -> Result<Self, Invalid> {
+    fn try_from(v1::Definition { name, tasks, services, fallback }: v1::Definition) -> Result<Self, Invalid> {
         let service = |v1::ServiceDefinition { service, line, settings, soak_ms }| {
             let name = parse_id("service", &service)?;
             Ok(ServiceDefinition { name, line, keys: keys(settings), soak: Duration::from_millis(soak_ms) })
         };
         Ok(Self {
+            name: name.map(|name| parse_id("name", &name)).transpose()?,
             tasks: keys(tasks),
             services: services.into_iter().map(service).collect::<Result<_, Invalid>>()?,
             fallback: fallback.map(service).transpose()?,

@@ -82,6 +82,7 @@ impl TryFrom<v1::PushRequest> for Push {
             ));
         }
         let also = additional_services(&wire.also)?;
+        let rename_from = wire.rename_from.map(|name| parse_id("rename_from", &name)).transpose()?;
         Ok(Self {
             service: parse_id("service", &wire.service)?,
             source: check_length("source", wire.source, SOURCE_LIMIT_BYTES)?,
@@ -91,7 +92,7 @@ impl TryFrom<v1::PushRequest> for Push {
             },
             policy: parse_optional("policy", wire.policy)?,
             provenance: parse_optional("provenance", wire.provenance)?.unwrap_or_default(),
-            options: PushOptions { also, downtime: wire.downtime },
+            options: PushOptions { also, downtime: wire.downtime, rename_from },
         })
     }
 }
@@ -99,8 +100,9 @@ impl TryFrom<v1::PushRequest> for Push {
 impl TryFrom<v1::PreviewPushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PreviewPushRequest) -> Result<Self, Invalid> {
-        let v1::PreviewPushRequest { service, source, policy, also, downtime, .. } = wire;
-        v1::PushRequest { service, source, policy, also, downtime, ..Default::default() }.try_into()
+        let v1::PreviewPushRequest { service, source, policy, also, downtime, rename_from, .. } = wire;
+        v1::PushRequest { service, source, policy, also, downtime, rename_from, ..Default::default() }
+            .try_into()
     }
 }
 

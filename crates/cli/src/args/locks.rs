@@ -22,7 +22,7 @@ pub(crate) struct Break {
     /// Release the migration lock instead. The migration's result becomes unknown.
     #[arg(long, conflicts_with = "host")]
     pub(crate) migration: bool,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]

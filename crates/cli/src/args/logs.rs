@@ -8,7 +8,7 @@ use model::{HostId, ServiceName};
 
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    /// Service names. Optional if the fleet has only one service.
+    /// Service names. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     pub(crate) named: Vec<ServiceName>,
     /// Same as the SERVICE argument. Can be repeated.

@@ -33,7 +33,7 @@ pub(crate) struct Resolve {
     /// The result that you found in the database.
     #[arg(value_enum)]
     pub(crate) verdict: Verdict,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub(crate) struct Resolve {
 pub(crate) struct Retry {
     /// Release id or a prefix of it, as shown by `deployinator status`.
     pub(crate) release: String,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]

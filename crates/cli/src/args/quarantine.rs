@@ -32,7 +32,7 @@ pub(crate) struct QuarantineAdd {
 pub(crate) struct QuarantineLift {
     /// Release id or a prefix of it, as shown by `deployinator status`.
     pub(crate) release: String,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]

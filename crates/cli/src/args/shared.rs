@@ -8,7 +8,7 @@ use model::{HostId, ServiceName};
 /// The service, as the last argument or as `--service`.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct ServiceArg {
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
     /// Same as the SERVICE argument.
@@ -17,8 +17,8 @@ pub(crate) struct ServiceArg {
 }
 
 impl ServiceArg {
-    pub(crate) fn name(self) -> Option<ServiceName> {
-        self.named.or(self.service)
+    pub(crate) fn name(&self) -> Option<ServiceName> {
+        self.named.as_ref().or(self.service.as_ref()).cloned()
     }
 }
 
@@ -87,7 +87,7 @@ pub(crate) enum Until {
 }
 
 /// The caller's name and an optional reason.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct OperatorArgs {
     /// Name to record in the event log. Default: your user name.
     #[arg(long, value_name = "NAME")]

@@ -12,7 +12,7 @@ pub(crate) struct Sign {
     /// Rollout, such as r12, or release id or prefix. Default: the newest unfinished push, or else the running release.
     #[arg(value_name = "ROLLOUT|RELEASE")]
     pub(crate) what: Option<String>,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     /// Your private SSH key, or the public key if ssh-agent has the private one.

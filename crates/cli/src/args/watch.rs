@@ -27,7 +27,7 @@ pub(crate) struct Watch {
     /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last one.
     #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
     pub(crate) of: Vec<WatchTarget>,
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: from ./deployinator.toml, or the fleet's only service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     /// Wait until this release is pushed, and follow its rollout. Takes an id or its prefix, a git commit, or a source.

@@ -1,34 +1,44 @@
 //! `abort`: aborts the active rollout, and by default rolls it back.
 
+use std::collections::BTreeSet;
+
 use api::{
     Operation,
-    v1::{AbortRequest, PartState, Rollout, RolloutWord},
+    v1::{AbortRequest, PartState, Rollout, RolloutWord, ServiceStatus},
 };
-use model::RolloutId;
+use model::{RolloutId, ServiceName};
 
 use super::{
     Context, operator,
     shared::{
+        application::for_each,
         follow::watch_command,
         host_counts::{hosts_in_state, total_hosts},
         witness,
     },
 };
 use crate::{
-    args::{Abort, RolloutControl},
+    args::Abort,
     failure::Failure,
     render::{Done, short},
 };
 
 pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failure> {
-    let Abort { of: RolloutControl { service_arg, by }, leave } = args;
-    let service = context.service(service_arg.name()).await?;
+    // One request aborts all services of a push. A second one would abort their rollback.
+    let mut pushes = BTreeSet::new();
+    let is_active =
+        |service: &ServiceStatus| service.active.as_ref().is_some_and(|active| pushes.insert(active.id));
+    let services = context.services_where(args.of.service_arg.name(), is_active).await?;
+    for_each(&services, async |service| abort(context, service, &args).await).await
+}
+
+async fn abort(context: &mut Context, service: ServiceName, args: &Abort) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await.ok();
     // With two concurrent aborts, the second must not abort the rollback that the first started.
     let basis = status.as_ref().and_then(|status| super::basis(status, &service));
     let before = status.and_then(|status| super::into_service(status, &service)?.active);
-    let by = Some(operator(by).into());
-    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave, basis });
+    let by = Some(operator(args.of.by.clone()).into());
+    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave: args.leave, basis });
     let revision = context.client.operate(abort).await?;
     let now = context.try_status(&service).await;
     let aborted = before.as_ref().map(|before| RolloutId(before.id));
@@ -69,7 +79,7 @@ pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failur
     Ok(0)
 }
 
-fn summary_without_rollback(named: &str, service: &model::ServiceName, before: Option<&Rollout>) -> String {
+fn summary_without_rollback(named: &str, service: &ServiceName, before: Option<&Rollout>) -> String {
     match before.map(Rollout::phase_word) {
         Some(RolloutWord::Queued | RolloutWord::Staging | RolloutWord::Migrating) => {
             format!("aborted {named} of {service}; no host was changed")

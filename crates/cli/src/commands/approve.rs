@@ -1,32 +1,58 @@
 //! `approve`: approves a rollout's gates.
 
-use api::{ClientError, Operation, v1::ApproveRequest};
+use api::{
+    ClientError, Operation,
+    v1::{ApproveRequest, ServiceStatus},
+};
+use model::ServiceName;
 
 use super::{
     Context, operator,
     shared::{
+        application::for_each,
         fleet_level,
-        gates::{describe, find, with_remaining_gates},
+        gates::{describe, find, is_closed, rest_of_push, with_remaining_gates},
         witness,
     },
 };
 use crate::{args::Approve, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Failure> {
-    let Approve { rollout, service_arg, gate, by } = args;
-    let service = context.service(service_arg.name()).await?;
+    let services =
+        context.services_where(args.service_arg.name(), |service| needs_approval(service, &args)).await?;
+    for_each(&services, async |service| approve(context, service, &services, &args).await).await
+}
+
+fn needs_approval(service: &ServiceStatus, args: &Approve) -> bool {
+    let policy = service.effective_policy();
+    let mut gates = find(Some(service), args.rollout).into_iter().flat_map(|rollout| &rollout.gates);
+    gates.any(|gate| {
+        is_closed(gate)
+            && args.gate.as_ref().is_none_or(|name| *name == gate.name)
+            && policy.gates.iter().any(|rule| rule.name == gate.name && rule.approvals > 0)
+    })
+}
+
+async fn approve(
+    context: &mut Context,
+    service: ServiceName,
+    chosen: &[ServiceName],
+    args: &Approve,
+) -> Result<u8, Failure> {
+    let rollout = args.rollout;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "an approval")?;
-    let option = gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
-    let command = format!("deployinator approve {rollout} --service {service}") + &option;
+    let option = args.gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
+    let command =
+        |service: &ServiceName| format!("deployinator approve {rollout} --service {service}") + &option;
     let request = ApproveRequest {
         service: service.to_string(),
-        by: Some(operator(by).into()),
+        by: Some(operator(args.by.clone()).into()),
         rollout: rollout.0,
-        gate,
+        gate: args.gate.clone(),
     };
     let answer = context.client.operate(Operation::Approve(request)).await;
-    let revision = answer.map_err(|error| with_approval_hint(error, &command))?;
+    let revision = answer.map_err(|error| with_approval_hint(error, &command(&service)))?;
     let now = context.try_status(&service).await;
     let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
     let named = describe(&service, rollout, before);
@@ -36,11 +62,12 @@ pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Fail
         format!("approved {named}")
     };
     witness::remind(context, &service).await;
-    context.printer.done(&with_remaining_gates(
-        Done::of("approve", service, revision).line(text),
-        rollout,
-        after,
-    ));
+    let mut done = Done::of("approve", service, revision).line(text);
+    for other in rest_of_push(context, before, chosen, |other| needs_approval(other, args)).await {
+        done = done
+            .line(format!("{other} is part of this push, and needs its own approval: `{}`", command(&other)));
+    }
+    context.printer.done(&with_remaining_gates(done, rollout, after));
     Ok(0)
 }
 

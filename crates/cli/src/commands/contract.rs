@@ -20,7 +20,8 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+    let has_contract = |service: &ServiceStatus| awaited_generation(service).is_some();
+    let service = context.database_service(args.service_arg.name(), has_contract).await?;
     let before = context.client.status(Some(&service)).await?;
     fleet_level::check(&before, "bin/contract")?;
     let mut generation = before.service(service.as_str()).and_then(awaited_generation);

@@ -2,24 +2,43 @@
 
 use api::{
     Exit, Operation,
-    v1::{OpenGateRequest, Rollout, ServiceStatus},
+    v1::{GateState, OpenGateRequest, Rollout, ServiceStatus},
 };
-use model::{RolloutId, policy::FREEZE};
+use model::{RolloutId, ServiceName, policy::FREEZE};
 
 use super::{
     Context, check_quorum,
     shared::{
+        application::for_each,
         confirm::Override,
         fleet_level,
-        gates::{describe, find, in_progress, with_remaining_gates},
+        gates::{describe, find, in_progress, rest_of_push, with_remaining_gates},
         witness,
     },
 };
 use crate::{args::OpenGate, failure::Failure, render::Done};
 
 pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Failure> {
-    let OpenGate { name, service_arg, rollout, confirmation } = args;
-    let service = context.service(service_arg.name()).await?;
+    let applies = |service: &ServiceStatus| awaits_gate(service, args.rollout, &args.name);
+    let services = context.services_where(args.service_arg.name(), applies).await?;
+    for_each(&services, async |service| open_for(context, service, &services, &args).await).await
+}
+
+/// Whether the gate can still hold that rollout, or any rollout if `id` is `None`.
+fn awaits_gate(service: &ServiceStatus, id: Option<RolloutId>, name: &str) -> bool {
+    in_progress(Some(service))
+        .filter(|rollout| id.is_none_or(|id| rollout.id == id.0))
+        .flat_map(|rollout| &rollout.gates)
+        .any(|gate| gate.name == name && !matches!(gate.state(), GateState::Passed | GateState::Overridden))
+}
+
+async fn open_for(
+    context: &mut Context,
+    service: ServiceName,
+    services: &[ServiceName],
+    args: &OpenGate,
+) -> Result<u8, Failure> {
+    let OpenGate { name, confirmation, .. } = args;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "opening a gate")?;
     check_quorum(&status, "open a gate")?;
@@ -27,9 +46,9 @@ pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Fa
         let next = format!("see its rollouts and gates: `deployinator status {service}`");
         Failure::new(Exit::Rejected, format!("open {name} for {service}: {why}"), Some(&next))
     };
-    let chosen = choose(status.service(service.as_str()), rollout).map_err(refused)?;
+    let chosen = choose(status.service(service.as_str()), args.rollout).map_err(refused)?;
     let rollout = RolloutId(chosen.id);
-    let Some(gate) = chosen.gates.iter().find(|gate| gate.name == name) else {
+    let Some(gate) = chosen.gates.iter().find(|gate| gate.name == *name) else {
         let names: Vec<&str> = chosen.gates.iter().map(|gate| gate.name.as_str()).collect();
         return Err(refused(match names[..] {
             [] => format!("no gate, alarm or freeze applies to {rollout}"),
@@ -47,11 +66,18 @@ pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Fa
     .confirm(confirmation.yes)?;
     let text = format!("opened {name} for {named}");
     let by = Some(confirmation.operator().into());
-    let request = OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name };
+    let request =
+        OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name.clone() };
     let revision = context.client.operate(Operation::OpenGate(request)).await?;
     witness::remind(context, &service).await;
     let now = context.try_status(&service).await;
-    let done = Done::of("gate open", service, revision).line(text);
+    let mut done = Done::of("gate open", service, revision).line(text);
+    let applies = |other: &ServiceStatus| awaits_gate(other, Some(rollout), name);
+    for other in rest_of_push(context, Some(chosen), services, applies).await {
+        done = done.line(format!(
+            "{name} can still block this push through {other}: `deployinator gate open {name} --service {other} --rollout {rollout} --reason WHY`"
+        ));
+    }
     context.printer.done(&with_remaining_gates(done, rollout, find(now.as_ref(), rollout)));
     Ok(0)
 }

@@ -1,11 +1,24 @@
-//! `history`: lists the recent rollouts of a service.
+//! `history`: lists the recent rollouts of services.
+
+use std::cmp::Reverse;
+
+use api::v1::HistoryResponse;
 
 use super::{Context, stale_exit_code};
 use crate::{args::History, failure::Failure};
 
 pub(super) async fn run(context: &mut Context, args: History) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
-    let history = context.client.history(&service, args.limit).await?;
+    let mut history = HistoryResponse::default();
+    let mut rollouts = Vec::new();
+    for service in context.services(args.service_arg.name()).await? {
+        let mut own = context.client.history(&service, args.limit).await?;
+        rollouts.append(&mut own.rollouts);
+        if !history.stale {
+            history = own;
+        }
+    }
+    rollouts.sort_by_key(|rollout| Reverse(rollout.id));
+    history.rollouts = rollouts;
     context.printer.history(&history);
     Ok(stale_exit_code(history.stale))
 }

@@ -2,7 +2,7 @@
 
 use api::{
     Exit, Operation,
-    v1::{BreakLockRequest, break_lock_request::Lock},
+    v1::{BreakLockRequest, ServiceStatus, break_lock_request::Lock},
 };
 use model::ServiceName;
 
@@ -28,11 +28,14 @@ async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 
 async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
     let Break { host, migration: _, service, confirmation } = args;
-    let service = context.service(service).await?;
+    let lock = host.as_ref().map_or(Lock::Migration(true), |host| Lock::SlotOf(host.to_string()));
+    let find_lock = |service: &ServiceStatus| {
+        render::locks_of(service).into_iter().find(|held| is_same_lock(held, &lock))
+    };
+    let service = context.service_where(service, |service| find_lock(service).is_some()).await?;
     // The status is required: the operator confirms breaking one specific grant.
     let now = super::into_service(context.client.status(Some(&service)).await?, &service);
-    let lock = host.as_ref().map_or(Lock::Migration(true), |host| Lock::SlotOf(host.to_string()));
-    let held = now.iter().flat_map(render::locks_of).find(|held| is_same_lock(held, &lock));
+    let held = now.as_ref().and_then(find_lock);
     let Some(held) = held else { return Err(not_held(&lock, &service)) };
     override_for(&held, &service).confirm(confirmation.yes)?;
     let request = BreakLockRequest {

@@ -9,7 +9,7 @@ use std::{
 
 use api::{
     Exit,
-    v1::{LogStream, LogsRequest},
+    v1::{LogStream, LogsRequest, ServiceStatus},
 };
 use model::ServiceName;
 use regex_lite::{Regex, RegexBuilder};
@@ -45,7 +45,10 @@ async fn print(context: &mut Context, args: Logs) -> Result<u8, Failure> {
         context.printer.show_log_times();
     }
     let merge_by_time = is_terminal || args.timestamps || filters_by_time;
-    let services = context.services([&args.named[..], &args.service].concat()).await?;
+    let has_host = |service: &ServiceStatus| {
+        args.hosts.is_empty() || args.hosts.iter().any(|host| service.host(host.as_str()).is_some())
+    };
+    let services = context.services_where([&args.named[..], &args.service].concat(), has_host).await?;
     context.printer.align_log_services(&services);
     let mut requests = Vec::new();
     for service in &services {

@@ -64,12 +64,19 @@ fn no_match_message(typed: &str, of: Option<&ServiceName>, status: &StatusRespon
     format!("{typed:?} is neither a service nor a release with a migration; services: {services}")
 }
 
+/// Whether the release was pushed to this service, and not only to another one on the same database.
+fn has_release(service: &ServiceStatus, typed: &str) -> bool {
+    let releases = service.active.iter().flat_map(|active| &active.target).chain(&service.completed);
+    let quarantined = service.quarantine.iter().map(|entry| &entry.release);
+    releases.map(|release| &release.id).chain(quarantined).any(|id| lookup::matches_prefix(id, typed))
+}
+
 const RETRY_RISK: &str =
     "the migration runs again; if it is still running, or is not safe to repeat, it may damage data";
 
 async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let Retry { release, service, wait, confirmation } = args;
-    let service = context.service(service).await?;
+    let service = context.database_service(service, |service| has_release(service, &release)).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
     let known = || status.services.iter().flat_map(|now| &now.migrations);
@@ -121,7 +128,7 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
 
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let Resolve { release, verdict, service, confirmation } = args;
-    let service = context.service(service).await?;
+    let service = context.database_service(service, |service| has_release(service, &release)).await?;
     let now = context.client.status(Some(&service)).await?.services;
     let known = || now.iter().flat_map(|now| &now.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");

@@ -4,11 +4,15 @@ use api::{
     Operation,
     v1::{PartState, PauseRequest, ServiceStatus},
 };
-use model::RolloutId;
+use model::{RolloutId, ServiceName};
 
 use super::{
     Context, operator,
-    shared::host_counts::{hosts_in_state, total_hosts},
+    shared::{
+        application::for_each,
+        gates::rest_of_push,
+        host_counts::{hosts_in_state, total_hosts},
+    },
 };
 use crate::{
     args::RolloutControl,
@@ -17,8 +21,18 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
-    let by = Some(operator(args.by).into());
+    let services =
+        context.services_where(args.service_arg.name(), |service| service.active.is_some()).await?;
+    for_each(&services, async |service| pause(context, service, &services, &args).await).await
+}
+
+async fn pause(
+    context: &mut Context,
+    service: ServiceName,
+    chosen: &[ServiceName],
+    args: &RolloutControl,
+) -> Result<u8, Failure> {
+    let by = Some(operator(args.by.clone()).into());
     let pause = Operation::Pause(PauseRequest { service: service.to_string(), by });
     let revision = context.client.operate(pause).await?;
     let now = context.try_status(&service).await;
@@ -31,6 +45,18 @@ pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u
     done.rollout = active.map(|active| RolloutId(active.id));
     for line in now.iter().flat_map(describe_effect) {
         done = done.line(line);
+    }
+    let continues = |other: &ServiceStatus| {
+        other
+            .active
+            .as_ref()
+            .zip(active)
+            .is_some_and(|(theirs, own)| theirs.id == own.id && theirs.paused.is_none())
+    };
+    for other in rest_of_push(context, active, chosen, continues).await {
+        done = done.line(format!(
+            "{other} is part of this push; to pause it too: `deployinator pause --service {other}`"
+        ));
     }
     let mut next = format!("to continue: `deployinator resume --service {service}`");
     if !active.is_some_and(api::v1::Rollout::goes_back) {

@@ -10,7 +10,7 @@ use model::{Policy, RolloutId, ServiceName, fleet::LEVEL_5, policy::DEFAULTS};
 
 use super::{
     Context, operator,
-    shared::{confirm, fleet_level, input},
+    shared::{application::for_each, confirm, fleet_level, input},
     status_exit_code,
 };
 use crate::{
@@ -35,14 +35,23 @@ async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     let file = PolicyFile::read(&args.file)?;
     fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
-    let service = context.service(args.service_arg.name()).await?;
-    file.confirm_removals(context, std::slice::from_ref(&service), !args.yes).await?;
-    file.check_pace(context, std::slice::from_ref(&service)).await?;
-    let hours = config::open_hours(&file.policy);
-    let policy = file.policy.into();
+    let services = context.services(args.service_arg.name()).await?;
+    file.confirm_removals(context, &services, !args.yes).await?;
+    file.check_pace(context, &services).await?;
+    for_each(&services, async |service| set_for(context, service, &file.policy, &args).await).await
+}
+
+async fn set_for(
+    context: &mut Context,
+    service: ServiceName,
+    policy: &Policy,
+    args: &PolicySet,
+) -> Result<u8, Failure> {
+    let hours = config::open_hours(policy);
+    let policy = policy.clone().into();
     let before = context.try_status(&service).await;
     let changes = before.map(|before| render::changes(&before.effective_policy(), &policy));
-    let (by, policy) = (Some(operator(args.by).into()), Some(policy));
+    let (by, policy) = (Some(operator(args.by.clone()).into()), Some(policy));
     let set = Operation::SetPolicy(SetPolicyRequest { service: service.to_string(), by, policy });
     let revision = context.client.operate(set).await?;
     let rollout =

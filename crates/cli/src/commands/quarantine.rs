@@ -2,13 +2,13 @@
 
 use api::{
     Operation,
-    v1::{AddQuarantineRequest, ReleaseQuarantineRequest},
+    v1::{AddQuarantineRequest, ReleaseQuarantineRequest, ServiceStatus},
 };
 use model::{Revision, ServiceName, fleet::Operator};
 
 use super::{
     Context, operator,
-    shared::{confirm::Override, fleet_level, lookup, source::resolve_if_path},
+    shared::{application::for_each, confirm::Override, fleet_level, lookup, source::resolve_if_path},
     status_exit_code,
 };
 use crate::{
@@ -23,8 +23,18 @@ const HOSTS_SHOWN: usize = 6;
 pub(super) async fn run(context: &mut Context, args: Quarantine) -> Result<u8, Failure> {
     match args {
         Quarantine::List(args) => list(context, args).await,
-        Quarantine::Add(args) => add(context, args).await,
-        Quarantine::Lift(args) => lift(context, args).await,
+        Quarantine::Add(args) => {
+            let services = context.services(args.service_arg.name()).await?;
+            for_each(&services, async |service| add(context, service, &args).await).await
+        }
+        Quarantine::Lift(args) => {
+            let has_release = |service: &ServiceStatus| {
+                lookup::release(service.quarantine.iter().map(|entry| &entry.release), &args.release, "", "")
+                    .is_ok()
+            };
+            let services = context.services_where(args.service.clone(), has_release).await?;
+            for_each(&services, async |service| lift(context, service, &services, &args).await).await
+        }
     }
 }
 
@@ -34,8 +44,7 @@ async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
     Ok(status_exit_code(&status))
 }
 
-async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+async fn add(context: &mut Context, service: ServiceName, args: &QuarantineAdd) -> Result<u8, Failure> {
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "adding a quarantine")?;
     let (now, history) = (status.service(service.as_str()), context.client.history(&service, 0).await?);
@@ -44,7 +53,7 @@ async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> 
     let found =
         lookup::known_releases(now, &history, &resolve_if_path(args.release.clone()), &action, &hint)?;
     let release = lookup::only(&found, &args.release, &action)?.id.clone();
-    let revision = request(context, &service, &release, operator(args.by)).await?;
+    let revision = request(context, &service, &release, operator(args.by.clone())).await?;
     let mut done = Done::of("quarantine add", service.clone(), revision)
         .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
         .next(format!(
@@ -79,15 +88,19 @@ pub(super) async fn request(
     Ok(context.client.operate(Operation::AddQuarantine(request)).await?)
 }
 
-async fn lift(context: &mut Context, args: QuarantineLift) -> Result<u8, Failure> {
-    let QuarantineLift { release, service, confirmation } = args;
-    let service = context.service(service).await?;
+async fn lift(
+    context: &mut Context,
+    service: ServiceName,
+    chosen: &[ServiceName],
+    args: &QuarantineLift,
+) -> Result<u8, Failure> {
+    let QuarantineLift { release, confirmation, .. } = args;
     let now = super::into_service(context.client.status(Some(&service)).await?, &service);
     let quarantined = || now.iter().flat_map(|now| &now.quarantine);
     let hint = "list the quarantined releases of all services: `deployinator quarantine list`";
     let action = format!("lift a quarantine of {service}");
     let release =
-        lookup::release(quarantined().map(|quarantined| &quarantined.release), &release, &action, hint)?;
+        lookup::release(quarantined().map(|quarantined| &quarantined.release), release, &action, hint)?;
     let quarantined = quarantined().filter(|quarantined| quarantined.release == release);
     Override {
         action: format!("lift the quarantine of {release} of {service}"),
@@ -107,7 +120,8 @@ async fn lift(context: &mut Context, args: QuarantineLift) -> Result<u8, Failure
     // A failed joint migration quarantines the release for each service, and a push is refused for any of them.
     let all = context.client.status(None).await.unwrap_or_default().services;
     let remaining = all.iter().find(|other| {
-        other.service != service.as_str() && other.quarantine.iter().any(|it| it.release == release)
+        chosen.iter().all(|name| name.as_str() != other.service)
+            && other.quarantine.iter().any(|it| it.release == release)
     });
     let next = match remaining.map(|other| &other.service) {
         Some(other) => format!(

@@ -1,8 +1,12 @@
 //! `restart`: starts a rolling restart.
 
+use api::v1::ServiceStatus;
+use model::ServiceName;
+
 use super::{
     Context, operator,
     shared::{
+        application::warn_of_skipped,
         follow::{IfDown, report_and_follow},
         witness,
     },
@@ -10,8 +14,23 @@ use super::{
 use crate::{args::Restart, failure::Failure};
 
 pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+    let is_running = |service: &ServiceStatus| {
+        service.stopped.is_none() && (service.completed.is_some() || service.active.is_some())
+    };
+    let services = context.services_where(args.service_arg.name(), is_running).await?;
+    for (at, service) in services.iter().enumerate() {
+        let result = restart(context, service.clone(), &args).await;
+        // Whatever has broken this service may break the next one too.
+        if result != Ok(0) {
+            warn_of_skipped(&services[at + 1..]);
+            return result;
+        }
+    }
+    Ok(0)
+}
+
+async fn restart(context: &mut Context, service: ServiceName, args: &Restart) -> Result<u8, Failure> {
     witness::check(context, &service, args.wait.witness).await?;
-    let pushed = context.client.restart(&service, operator(args.by)).await?;
+    let pushed = context.client.restart(&service, operator(args.by.clone())).await?;
     report_and_follow(context, &[service], pushed, &args.wait, IfDown::Fail).await
 }

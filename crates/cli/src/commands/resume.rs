@@ -1,17 +1,33 @@
 //! `resume`: resumes a paused or halted rollout.
 
-use api::{Operation, v1::ResumeRequest};
-use model::RolloutId;
+use std::collections::BTreeSet;
+
+use api::{
+    Operation,
+    v1::{ResumeRequest, RolloutWord, ServiceStatus},
+};
+use model::{RolloutId, ServiceName};
 
 use super::{
     Context, operator,
-    shared::{follow::watch_command, witness},
+    shared::{application::for_each, follow::watch_command, gates::in_progress, witness},
 };
 use crate::{args::RolloutControl, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
-    let by = Some(operator(args.by).into());
+    // One request resumes all services of a push.
+    let mut pushes = BTreeSet::new();
+    let waits = |service: &ServiceStatus| {
+        in_progress(Some(service))
+            .find(|rollout| rollout.paused.is_some() || rollout.phase_word() == RolloutWord::Halted)
+            .is_some_and(|rollout| pushes.insert(rollout.id))
+    };
+    let services = context.services_where(args.service_arg.name(), waits).await?;
+    for_each(&services, async |service| resume(context, service, &args).await).await
+}
+
+async fn resume(context: &mut Context, service: ServiceName, args: &RolloutControl) -> Result<u8, Failure> {
+    let by = Some(operator(args.by.clone()).into());
     let resume = Operation::Resume(ResumeRequest { service: service.to_string(), by });
     let revision = context.client.operate(resume).await?;
     witness::remind(context, &service).await;

@@ -16,7 +16,8 @@ use crate::{args::Run, failure::Failure};
 const QUEUED_CHUNKS: usize = 4;
 
 pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+    // The command must run only once, so it uses the project's first service, as a migration does.
+    let service = context.services(args.service_arg.name()).await?.remove(0);
     let mut hosts = Hosts::new(&context.client, &service).await?;
     let host = match args.host {
         Some(host) => host.to_string(),

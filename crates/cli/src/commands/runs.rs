@@ -1,6 +1,6 @@
 //! `runs`: lists and stops commands started by `run`, and prints their output.
 
-use api::{Exit, v1};
+use api::{Client, Exit, v1};
 use model::{HostId, ServiceName};
 
 use super::{
@@ -15,18 +15,24 @@ use crate::{args::Runs, failure::Failure, render};
 pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure> {
     let (Runs::List { service_arg, .. } | Runs::Logs { service_arg, .. } | Runs::Stop { service_arg, .. }) =
         &args;
-    let service = context.service(service_arg.clone().name()).await?;
-    let mut hosts = Hosts::new(&context.client, &service).await?;
+    let has_host = |service: &v1::ServiceStatus| match &args {
+        Runs::List { host: Some(host), .. } => service.host(host.as_str()).is_some(),
+        Runs::List { host: None, .. } => true,
+        Runs::Logs { run, .. } | Runs::Stop { run, .. } => {
+            host_of(run).is_ok_and(|host| service.host(host).is_some())
+        }
+    };
+    let services = context.services_where(service_arg.name(), has_host).await?;
     match args {
-        Runs::List { host, .. } => list(context, hosts, &service, host).await,
+        Runs::List { host, .. } => list(context, &services, host).await,
         Runs::Logs { run, follow, .. } => {
-            let client = hosts.client(host_of(&run)?).await?;
+            let (service, client) = find(context, &services, &run).await?;
             let request = v1::ReadRunRequest { service: service.to_string(), run, follow };
             let mut output = client.read_run(request).await.map_err(run_hosts::failure)?;
             exit_code(&run_console::print_while_read(&mut output, &service).await?)
         }
         Runs::Stop { run, .. } => {
-            let client = hosts.client(host_of(&run)?).await?;
+            let (service, client) = find(context, &services, &run).await?;
             let request = v1::StopRunRequest { service: service.to_string(), run };
             context.printer.run_stopped(&client.stop_run(request).await.map_err(run_hosts::failure)?);
             Ok(0)
@@ -34,26 +40,43 @@ pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure
     }
 }
 
-async fn list(
-    context: &mut Context,
-    mut hosts: Hosts,
-    service: &ServiceName,
-    only: Option<HostId>,
-) -> Result<u8, Failure> {
-    let names = match only {
-        Some(host) => vec![host.to_string()],
-        None => hosts.names().await?,
-    };
-    let (mut runs, mut missing) = (Vec::new(), Vec::new());
-    for host in names {
-        match hosts.client(&host).await?.list_runs(v1::ListRunsRequest { service: service.to_string() }).await
-        {
-            Ok(found) => runs.extend(found),
-            Err(error) if error.exit() == Exit::Unavailable => {
-                render::warn(&format!("{host}: {error}"));
-                missing.push(host);
+/// The service that has the run, and a client for the run's host.
+async fn find(
+    context: &Context,
+    services: &[ServiceName],
+    run: &str,
+) -> Result<(ServiceName, Client), Failure> {
+    let client = Hosts::new(&context.client, &services[0]).await?.client(host_of(run)?).await?;
+    for service in &services[1..] {
+        let runs = client.list_runs(v1::ListRunsRequest { service: service.to_string() }).await;
+        // A service that refuses `run` has no runs.
+        if runs.unwrap_or_default().iter().any(|found| found.run == run) {
+            return Ok((service.clone(), client));
+        }
+    }
+    Ok((services[0].clone(), client))
+}
+
+async fn list(context: &mut Context, services: &[ServiceName], only: Option<HostId>) -> Result<u8, Failure> {
+    let mut runs = Vec::new();
+    let mut missing = Vec::new();
+    for service in services {
+        let mut hosts = Hosts::new(&context.client, service).await?;
+        let names = match &only {
+            Some(host) => vec![host.to_string()],
+            None => hosts.names().await?,
+        };
+        for host in names {
+            let request = v1::ListRunsRequest { service: service.to_string() };
+            match hosts.client(&host).await?.list_runs(request).await {
+                Ok(found) => runs.extend(found),
+                Err(_) if missing.contains(&host) => (),
+                Err(error) if error.exit() == Exit::Unavailable => {
+                    render::warn(&format!("{host}: {error}"));
+                    missing.push(host);
+                }
+                Err(error) => return Err(error.into()),
             }
-            Err(error) => return Err(error.into()),
         }
     }
     runs.sort_by_key(|run| std::cmp::Reverse(run.began_ms));

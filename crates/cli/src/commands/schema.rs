@@ -29,7 +29,7 @@ pub(super) async fn run(context: &mut Context, args: Schema) -> Result<u8, Failu
 }
 
 async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.clone().name()).await?;
+    let service = context.database_service(args.service_arg.name(), |_| true).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "a minimum schema version")?;
     if args.backup.is_some() {

@@ -18,7 +18,6 @@ use super::{
     shared::{
         application, fleet_level,
         follow::{IfDown, report_and_follow},
-        lookup::only_service,
     },
     stale_exit_code,
 };
@@ -68,22 +67,13 @@ async fn services(context: &Context, of: SecretsOf, changes: bool) -> Result<Vec
     if !of.service.is_empty() {
         return context.services(of.service).await;
     }
-    let defined = application::defined_in(Path::new(".")).map_err(|error| {
-        Failure::new(
-            Exit::Rejected,
-            error.to_string(),
-            Some("correct the file, or name the services with --service"),
-        )
-    })?;
+    let defined = application::project_services()?;
     if defined.is_empty() {
-        let next =
-            Some("name them with --service, or run this in the folder with their deployinator.toml".into());
-        let only = only_service(&status);
-        return only
-            .map(|it| vec![it])
-            .map_err(|it| if 1 < status.services.len() { Failure { next, ..it } } else { it });
+        return context.services(None).await;
     }
+    // Unlike other commands, this never falls back to a service that the file does not define.
     let found = application::with_hosts(&defined, &status)?;
+    application::check_owner(&status, &found)?;
     for name in defined.iter().filter(|name| changes && !found.contains(name)) {
         render::warn(&format!("no host runs {name}, so it is left out; repeat this when it has one"));
     }

@@ -14,13 +14,13 @@ use api::{
     v1::{Operator, Rollout, ServiceStatus, SignRequest, StatementRequest},
 };
 use model::{
-    RolloutId,
+    RolloutId, ServiceName,
     signature::{self, NAMESPACE, Statement},
 };
 
 use super::{
     Context, into_service, operator,
-    shared::{confirm, lookup},
+    shared::{application::for_each, confirm, lookup},
 };
 use crate::{args::Sign, failure::Failure, render::Done};
 
@@ -28,7 +28,11 @@ use crate::{args::Sign, failure::Failure, render::Done};
 const ASKPASS_VARIABLE: &str = "SSH_ASKPASS_REQUIRE";
 
 pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure> {
-    let service = context.service(args.service).await?;
+    let services = context.services(args.service.clone()).await?;
+    for_each(&services, async |service| sign(context, service, &args).await).await
+}
+
+async fn sign(context: &mut Context, service: ServiceName, args: &Sign) -> Result<u8, Failure> {
     let now = into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
     let history = context.client.history(&service, 0).await?;
     let release = resolve_release(args.what.as_deref(), &now, &history.rollouts)?;
@@ -36,7 +40,7 @@ pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure
     let query = StatementRequest { release: release.clone(), content: args.content.clone() };
     let details = context.client.statement(query).await?;
     // Build the statement locally from validated fields, so that an agent cannot get anything else signed.
-    let content = args.content.unwrap_or(details.content);
+    let content = args.content.clone().unwrap_or(details.content);
     signature::check_content(&content)
         .map_err(|problem| Failure::new(Exit::Usage, format!("{action}: {problem}"), None))?;
     let statement = Statement {
@@ -66,7 +70,7 @@ pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure
     })?;
     let request = SignRequest {
         service: service.to_string(),
-        by: Some(operator(args.by).into()),
+        by: Some(operator(args.by.clone()).into()),
         release: release.clone(),
         content: statement.content,
         signature,

@@ -4,10 +4,12 @@ use api::{
     Operation,
     v1::{ServiceRequest, ServiceStatus},
 };
+use model::ServiceName;
 
 use super::{
     Context, operator,
     shared::{
+        application::for_each,
         confirm,
         wait::{Goal, wait_for_service},
     },
@@ -15,7 +17,12 @@ use super::{
 use crate::{args::Start, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+    let services = context.services(args.service_arg.name()).await?;
+    for_each(&services, async |service| start(context, service, &args).await).await?;
+    for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::In).await).await
+}
+
+async fn start(context: &mut Context, service: ServiceName, args: &Start) -> Result<u8, Failure> {
     let before = context.try_status(&service).await;
     let was_running = before.as_ref().is_some_and(|before| before.stopped.is_none());
     if let Some(warning) = before.as_ref().and_then(restore_warning) {
@@ -24,14 +31,14 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
             confirm::prompt(&format!("start {service}"))?;
         }
     }
-    let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
+    let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
     let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };
     let done = Done::of("start", service.clone(), revision)
         .line(format!("{service} {text}"))
         .next(format!("check its hosts: `deployinator status {service}`"));
     context.printer.done(&done);
-    wait_for_service(context, service, &args.wait, Goal::In).await
+    Ok(0)
 }
 
 fn restore_warning(now: &ServiceStatus) -> Option<String> {

@@ -6,6 +6,7 @@ use model::ServiceName;
 use super::{
     Context,
     shared::{
+        application::for_each,
         confirm,
         wait::{Goal, wait_for_service},
     },
@@ -17,10 +18,15 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure> {
-    let service = context.service(args.service_arg.name()).await?;
+    let services = context.services(args.service_arg.name()).await?;
     if !args.confirmation.yes {
-        confirm_stop(context, &service).await?;
+        confirm_stop(context, &services).await?;
     }
+    for_each(&services, async |service| stop(context, service, &args).await).await?;
+    for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::Out).await).await
+}
+
+async fn stop(context: &mut Context, service: ServiceName, args: &Stop) -> Result<u8, Failure> {
     let request =
         ServiceRequest { service: service.to_string(), by: Some(args.confirmation.operator().into()) };
     let revision = context.client.operate(Operation::Stop(request)).await?;
@@ -45,14 +51,18 @@ pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure
         ))
     });
     context.printer.done(&done);
-    wait_for_service(context, service, &args.wait, Goal::Out).await
+    Ok(0)
 }
 
-async fn confirm_stop(context: &Context, service: &ServiceName) -> Result<(), Failure> {
-    let status = context.client.status(Some(service)).await?;
-    let hosts = status.service(service.as_str()).map_or(0, |found| found.hosts.len());
-    let action = format!("stop {service}");
-    let effect = format!("{action}: this stops it on all of its hosts ({hosts}), so it serves no requests");
+async fn confirm_stop(context: &Context, services: &[ServiceName]) -> Result<(), Failure> {
+    let action = format!("stop {}", model::secrets::list(services));
+    let effect = if let [service] = services {
+        let status = context.client.status(Some(service)).await?;
+        let hosts = status.service(service.as_str()).map_or(0, |found| found.hosts.len());
+        format!("{action}: this stops it on all of its hosts ({hosts}), so it serves no requests")
+    } else {
+        format!("{action}: this stops them on all of their hosts, so they serve no requests")
+    };
     if !confirm::can_prompt() {
         return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
     }

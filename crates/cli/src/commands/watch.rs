@@ -1,11 +1,14 @@
 //! `watch`: follows a rollout, and exits with its exit code.
 
+use std::collections::BTreeSet;
+
 use api::Exit;
 use model::{RolloutId, ServiceName};
 
 use super::{
     Context,
     shared::{
+        application::for_each,
         follow::{FollowOptions, IfDown, follow},
         source::resolve_if_path,
         witness,
@@ -23,24 +26,51 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
         let text = "watch: --release cannot be combined with a rollout";
         return Err(Failure::new(Exit::Usage, text, Some("omit one of them")));
     }
-    let service = context.service(service).await?;
+    let mut services = context.services(service).await?;
+    if services.len() > 1 && release.is_none() {
+        services = one_for_each_rollout(context, &services, rollout).await?;
+    }
     if witness {
-        witness::check(context, &service, witness).await?;
+        witness::check(context, &services[0], witness).await?;
     }
     let if_down = if release.is_some() { IfDown::Fail } else { IfDown::Warn };
     let release = release.map(resolve_if_path);
-    let options = FollowOptions {
-        service,
-        rollout,
-        release,
-        after: None,
-        until,
-        witness,
-        outlives_reader: false,
-        has_ended: false,
-        if_down,
-    };
-    follow(context, options, timeout).await
+    for_each(&services, async |service| {
+        if services.len() > 1 {
+            context.printer.progress(&format!("watching {service}"));
+        }
+        let options = FollowOptions {
+            service,
+            rollout,
+            release: release.clone(),
+            after: None,
+            until,
+            witness,
+            outlives_reader: false,
+            has_ended: false,
+            if_down,
+        };
+        follow(context, options, timeout).await
+    })
+    .await
+}
+
+/// Chooses the services that have the named rollout, or else any. One watch covers all services of a joint push.
+async fn one_for_each_rollout(
+    context: &Context,
+    services: &[ServiceName],
+    named: Option<RolloutId>,
+) -> Result<Vec<ServiceName>, Failure> {
+    let mut rollouts = BTreeSet::new();
+    let mut chosen = Vec::new();
+    for service in services {
+        let history = context.client.history(service, 0).await?;
+        let found = history.rollouts.iter().find(|rollout| named.is_none_or(|named| rollout.id == named.0));
+        if found.is_some_and(|rollout| rollouts.insert(rollout.followed())) {
+            chosen.push(service.clone());
+        }
+    }
+    Ok(if chosen.is_empty() { services[..1].to_vec() } else { chosen })
 }
 
 /// Extracts the rollout and the service from the arguments. Fails if either is given twice.

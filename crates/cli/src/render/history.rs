@@ -21,7 +21,9 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
         return text;
     }
     let mut table = Table::new(["", "started (UTC)", "kind", "release", "state", "by"]);
+    let has_several = history.rollouts.iter().any(|rollout| rollout.service != history.rollouts[0].service);
     for rollout in &history.rollouts {
+        let id = RolloutId(rollout.id);
         let release = rollout.target.as_ref().map_or_else(|| "none".to_owned(), |release| short(&release.id));
         let state = rollout.state();
         let state = match rollout.exit_code() {
@@ -35,7 +37,7 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
             None => by,
         };
         table.row([
-            RolloutId(rollout.id).to_string(),
+            if has_several { format!("{id} {}", rollout.service) } else { id.to_string() },
             date(rollout.began_ms),
             kind(rollout),
             release,

@@ -63,6 +63,18 @@ fn each_problem_names_its_line_and_the_way_out() {
 }
 
 #[test]
+fn name_is_checked_and_recorded() {
+    let named = |name: &str| read(&format!("name = '{name}'\n[service.web]"));
+    let shop = named("2nd_shop-eu").unwrap();
+    assert_eq!(shop.record.name.as_ref().unwrap().as_str(), "2nd_shop-eu");
+    assert!(!shop.matches(&named("wiki").unwrap().record));
+    for invalid in ["", "Shop", "a.b", "-a", "a b", &"a".repeat(64)] {
+        assert!(named(invalid).unwrap_err().starts_with("deployinator.toml:2: name: "), "{invalid}");
+    }
+    assert!(read("[service.web]\nname = 'shop'").unwrap_err().contains("belongs at the top"));
+}
+
+#[test]
 fn a_host_wins_key_by_key() {
     let text = "[service.api]\nport = 9000\ninstances = 2\nready = 'notify'\nlimits = { open_files = 999, processes = 9 }";
     let keys = read(text).unwrap().record.services.remove(0).keys;

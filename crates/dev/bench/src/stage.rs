@@ -180,6 +180,7 @@ impl Stage {
             basis: None,
             also: Vec::new(),
             downtime: Default::default(),
+            rename_from: None,
         };
         Ok(client.push(request).await.with_context(|| format!("push {source}"))?.into_inner())
     }

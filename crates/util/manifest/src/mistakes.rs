@@ -80,6 +80,7 @@ fn ignored_services(document: &Table) -> Vec<String> {
     let is_ignored = |(key, value): &(&String, &Value)| {
         (resembles(key, "service") && has_tables(value))
             || (["migrate", "contract"].contains(&key.as_str()) && value.is_array())
+            || (*key == "name" && document.get("version") == Some(&Value::Integer(1)))
     };
     let advice = "to define services, begin the file with version = 1, and name each table [service.NAME]";
     document.iter().filter(is_ignored).map(|(key, _)| format!("{key} is ignored; {advice}")).collect()

@@ -31,7 +31,11 @@ impl Dispatcher {
         {
             // An older leader could not even explain its refusal.
             let next = "upgrade all agents; `deployinator cluster show` lists their levels";
-            return Err(refusal::rejected(format!("{what} need fleet level {level}"), Some(next)));
+            let text = match act.new_key() {
+                Some(key) => key.refusal("upgrade all agents"),
+                None => format!("{what} need fleet level {level}"),
+            };
+            return Err(refusal::rejected(text, Some(next)));
         }
         Ok(())
     }

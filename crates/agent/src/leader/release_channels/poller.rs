@@ -212,7 +212,11 @@ impl ChannelPoller {
             Err(error) => Err(error),
         };
         let level = self.link.node().state().borrow().level;
+        let new_key = resolved.as_ref().ok().and_then(|release| release.definition.as_ref()?.newest_key());
         let reason = match resolved {
+            Ok(_) if let Some(key) = new_key.filter(|key| level < key.level) => {
+                format!("{source}: {}", key.refusal("upgrade all agents"))
+            }
             Ok(release) if release.definition.is_some() && level < LEVEL_4 => {
                 format!(
                     "{source} defines its services, which needs fleet level {LEVEL_4}: upgrade all agents"

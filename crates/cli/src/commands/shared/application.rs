@@ -1,21 +1,207 @@
-//! Selects the services that a `deployinator.toml` defines, for commands that were given no names.
+//! Chooses the services of a command: the named ones, else those of `./deployinator.toml`, else the fleet's only one.
+//! In the folder of a named application, the services of other applications are refused.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use api::{
-    Exit,
+    Client, Exit,
     v1::{Release, ServiceStatus, StatusResponse},
 };
-use model::ServiceName;
+use model::{ServiceName, definition::Definition, secrets::list};
 
-use super::source::is_store_path;
-use crate::{failure::Failure, render};
+use super::{gates::in_progress, lookup, source::is_store_path};
+use crate::{commands::Context, failure::Failure, render};
+
+impl Context {
+    /// Returns at least one service.
+    pub(crate) async fn services(
+        &self,
+        named: impl IntoIterator<Item = ServiceName>,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        self.services_where(named, |_| true).await
+    }
+
+    /// Like [`Self::services`], but leaves out the project's services to which the command does not apply. If it applies
+    /// to none, this returns the first, so that the command can say why.
+    pub(crate) async fn services_where(
+        &self,
+        named: impl IntoIterator<Item = ServiceName>,
+        mut applies: impl FnMut(&ServiceStatus) -> bool,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        let named = lookup::distinct(named.into_iter().collect())?;
+        if !named.is_empty() {
+            check_named(&self.client, &named).await?;
+            return Ok(named);
+        }
+        let status = self.client.status(None).await?;
+        let mut services = default_services(&status)?;
+        check_owner(&status, &services)?;
+        let first = services[0].clone();
+        services.retain(|name| status.service(name.as_str()).is_some_and(&mut applies));
+        Ok(if services.is_empty() { vec![first] } else { services })
+    }
+
+    /// Like [`Self::services_where`], for a command that must not guess between several.
+    pub(crate) async fn service_where(
+        &self,
+        named: Option<ServiceName>,
+        applies: impl FnMut(&ServiceStatus) -> bool,
+    ) -> Result<ServiceName, Failure> {
+        match &self.services_where(named, applies).await?[..] {
+            [only] => Ok(only.clone()),
+            several => {
+                let text = format!("a service is required; this could apply to {}", list(several));
+                Err(Failure::new(Exit::Usage, text, Some("name one with --service")))
+            }
+        }
+    }
+
+    /// Like [`Self::service_where`], but services that share a database count as one.
+    pub(crate) async fn database_service(
+        &self,
+        named: Option<ServiceName>,
+        applies: impl Fn(&ServiceStatus) -> bool,
+    ) -> Result<ServiceName, Failure> {
+        let mut covered = Vec::new();
+        self.service_where(named, |service| {
+            let is_chosen = applies(service) && !covered.contains(&service.service);
+            if is_chosen {
+                covered.extend(service.database.iter().flat_map(|database| database.partners.clone()));
+            }
+            is_chosen
+        })
+        .await
+    }
+
+    /// Like [`Self::services`], but prefers the services that were deployed together to those in the file.
+    pub(crate) async fn services_to_roll_back(
+        &self,
+        named: Vec<ServiceName>,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        if !named.is_empty() {
+            return self.services(named).await;
+        }
+        let status = self.client.status(None).await?;
+        let defined = defined_in(Path::new(".")).unwrap_or_default();
+        let application = project_name();
+        let is_own = |name: &ServiceName| {
+            application
+                .as_deref()
+                .is_none_or(|own| defined.contains(name) || owners(&status, name).contains(&own))
+        };
+        let services = match deployed(&status).filter(|group| group.iter().any(is_own)) {
+            Some(group) => group,
+            None => default_services(&status)?,
+        };
+        check_owner(&status, &services)?;
+        Ok(with_earlier_release(services, &status))
+    }
+}
+
+fn default_services(status: &StatusResponse) -> Result<Vec<ServiceName>, Failure> {
+    let only = lookup::only_service(status);
+    // Before 0.5.0, most commands ignored the file. Only a name opts out of that in a fleet with one service.
+    if only.is_ok() && project_name().is_none() {
+        return Ok(vec![only?]);
+    }
+    let defined = project_services()?;
+    if defined.is_empty() { Ok(vec![only?]) } else { with_hosts(&defined, status) }
+}
+
+/// The services that `./deployinator.toml` defines.
+pub(crate) fn project_services() -> Result<Vec<ServiceName>, Failure> {
+    defined_in(Path::new(".")).map_err(|error| {
+        let text = format!("{}: {}", manifest::FILE, error.problem);
+        Failure::new(Exit::Rejected, text, Some("correct the file, or name the services with --service"))
+    })
+}
+
+/// The name in `./deployinator.toml`. A mistake elsewhere in the file must not switch off [`check_owner`].
+fn project_name() -> Option<String> {
+    let text = fs::read_to_string(manifest::FILE).ok()?;
+    let (document, errors) = toml::de::DeTable::parse_recoverable(&text);
+    let document = document.get_ref();
+    // A file of this name may be meant for another tool.
+    let is_ours = match errors.is_empty() {
+        true => config::Application::is_defined_in(&text.parse().ok()?),
+        false => document.contains_key("version"),
+    };
+    document.get("name")?.get_ref().as_str().filter(|_| is_ours).map(str::to_owned)
+}
+
+/// The application names of a service's releases, oldest first. They differ only during a rename.
+pub(crate) fn owners<'a>(status: &'a StatusResponse, name: &ServiceName) -> Vec<&'a str> {
+    let service = status.service(name.as_str());
+    let targets = in_progress(service).flat_map(|rollout| &rollout.target);
+    let releases = service.into_iter().flat_map(|service| &service.completed).chain(targets);
+    releases.filter_map(|release| release.definition.as_ref()?.name.as_deref()).collect()
+}
+
+/// Refuses services that belong to another application than the one in the current directory.
+pub(crate) fn check_owner(status: &StatusResponse, services: &[ServiceName]) -> Result<(), Failure> {
+    let Some(application) = project_name() else { return Ok(()) };
+    for service in services {
+        let owners = owners(status, service);
+        let Some(owner) = owners.last().filter(|_| !owners.contains(&application.as_str())) else { continue };
+        let text = format!("{service} belongs to the application {owner}, but this folder has {application}");
+        let mut next = format!("if you mean {owner}, run this in its folder, or outside any project");
+        if project_services().unwrap_or_default().contains(service) {
+            next = format!("{next}; {}", api::refusal::second_application(service, owner, &application));
+        }
+        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+    }
+    Ok(())
+}
+
+/// Like [`check_owner`], but fetches the status if it is needed.
+pub(crate) async fn check_named(client: &Client, services: &[ServiceName]) -> Result<(), Failure> {
+    if services.iter().all(ServiceName::is_system) || project_name().is_none() {
+        return Ok(());
+    }
+    check_owner(&client.status(None).await?, services)
+}
+
+/// Runs a command for each service, and returns the first exit code that is not 0. A refusal for one service does not
+/// skip the others, but it fails the command.
+pub(crate) async fn for_each(
+    services: &[ServiceName],
+    mut command: impl AsyncFnMut(ServiceName) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let mut code = 0;
+    let mut failed: Option<Failure> = None;
+    for (at, service) in services.iter().enumerate() {
+        match command(service.clone()).await {
+            Ok(own) if code == 0 => code = own,
+            Ok(_) => (),
+            Err(failure) => {
+                let is_refusal = failure.exit == Exit::Rejected;
+                if let Some(earlier) = failed.replace(failure) {
+                    render::warn(&earlier.text);
+                }
+                if !is_refusal {
+                    warn_of_skipped(&services[at + 1..]);
+                    break;
+                }
+            }
+        }
+    }
+    failed.map_or(Ok(code), Err)
+}
+
+pub(crate) fn warn_of_skipped(services: &[ServiceName]) {
+    if !services.is_empty() {
+        render::warn(&format!("the command ended before it reached {}", list(services)));
+    }
+}
+
+pub(crate) fn definition_in(root: &Path) -> Result<Option<Definition>, manifest::Error> {
+    let manifest = manifest::read(root, root.parent().filter(|_| is_store_path(root)))?;
+    Ok(manifest.application()?.map(|application| application.record.clone()))
+}
 
 /// The services that the manifest in `root` defines, in order.
 pub(crate) fn defined_in(root: &Path) -> Result<Vec<ServiceName>, manifest::Error> {
-    let manifest = manifest::read(root, root.parent().filter(|_| is_store_path(root)))?;
-    let services = manifest.application()?.into_iter().flat_map(|application| &application.record.services);
-    Ok(services.map(|service| service.name.clone()).collect())
+    Ok(definition_in(root)?.unwrap_or_default().services.into_iter().map(|service| service.name).collect())
 }
 
 pub(crate) fn defined_by(release: &Release) -> Vec<ServiceName> {
@@ -41,7 +227,7 @@ pub(crate) fn with_hosts(
         if known.is_empty() { "no services yet".to_owned() } else { format!("only {}", known.join(", ")) }
     );
     let next = format!(
-        "use the fleet's names in the file, or add the service to a host: `deployinator setup HOST --service {first}`"
+        "add the service to a host: `deployinator setup HOST --service {first}`. If the fleet already runs this application, use the fleet's names in the file"
     );
     Err(Failure::new(Exit::Rejected, text, Some(&next)))
 }

@@ -1,10 +1,13 @@
-//! Rollout lookup and output for `approve`, `gate`, `freeze` and `thaw`.
+//! Rollout lookup and output for `approve`, `gate`, `pause`, `freeze` and `thaw`.
 
-use api::v1::{GateState, Rollout, RolloutWord, ServiceStatus, StatusResponse};
+use api::v1::{GateState, GateStatus, Rollout, RolloutWord, ServiceStatus, StatusResponse};
 use model::{RolloutId, ServiceName};
 
 use super::follow::watch_command;
-use crate::render::{self, Done};
+use crate::{
+    commands::Context,
+    render::{self, Done},
+};
 
 pub(crate) fn in_progress(service: Option<&ServiceStatus>) -> impl Iterator<Item = &Rollout> {
     service.into_iter().flat_map(|it| it.active.iter().chain(&it.next))
@@ -19,11 +22,31 @@ pub(crate) fn describe(service: &ServiceName, id: RolloutId, rollout: Option<&Ro
     format!("{id} of {service}{}", release.unwrap_or_default())
 }
 
+pub(crate) fn is_closed(gate: &GateStatus) -> bool {
+    matches!(gate.state(), GateState::Closed | GateState::Firing | GateState::Unknown)
+}
+
+/// The services of a joint push that a command for the `chosen` ones has left out, although it applies to them.
+pub(crate) async fn rest_of_push(
+    context: &Context,
+    rollout: Option<&Rollout>,
+    chosen: &[ServiceName],
+    applies: impl Fn(&ServiceStatus) -> bool,
+) -> Vec<ServiceName> {
+    let joint = rollout.into_iter().flat_map(|rollout| &rollout.joint).filter_map(|name| name.parse().ok());
+    let mut rest = Vec::new();
+    for name in joint.filter(|name| !chosen.contains(name)) {
+        if context.try_status(&name).await.is_none_or(|status| applies(&status)) {
+            rest.push(name);
+        }
+    }
+    rest
+}
+
 /// Adds the gates that the rollout has yet to pass, and the next step.
 pub(crate) fn with_remaining_gates(mut done: Done, id: RolloutId, rollout: Option<&Rollout>) -> Done {
     let gates = rollout.into_iter().flat_map(|it| &it.gates);
-    let closed =
-        gates.filter(|it| matches!(it.state(), GateState::Closed | GateState::Firing | GateState::Unknown));
+    let closed = gates.filter(|gate| is_closed(gate));
     done.details.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
     let service = &done.services[0];
     let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_word() == RolloutWord::Halted) {

@@ -6,45 +6,18 @@ use api::{
 };
 use model::{ServiceName, ids::InvalidId};
 
-use crate::{commands::Context, failure::Failure, render::short};
+use crate::{failure::Failure, render::short};
 
 /// Shortest abbreviation of a git revision, as in git.
 const GIT_ABBREVIATION: usize = 4;
 
-impl Context {
-    /// Like [`Self::service`], for a command that takes several. Returns at least one.
-    pub(crate) async fn services(&self, named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
-        if let Some((_, twice)) = named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
-            return Err(Failure::new(
-                Exit::Usage,
-                format!("{twice} is named twice"),
-                Some("name each service once"),
-            ));
+/// Fails if a service is named twice.
+pub(crate) fn distinct(named: Vec<ServiceName>) -> Result<Vec<ServiceName>, Failure> {
+    match named.iter().enumerate().find(|(at, name)| named[..*at].contains(name)) {
+        Some((_, twice)) => {
+            Err(Failure::new(Exit::Usage, format!("{twice} is named twice"), Some("name each service once")))
         }
-        Ok(if named.is_empty() { vec![self.service(None).await?] } else { named })
-    }
-
-    /// Returns the named service, or else the fleet's only service.
-    pub(crate) async fn service(&self, named: Option<ServiceName>) -> Result<ServiceName, Failure> {
-        if let Some(named) = named {
-            return Ok(named);
-        }
-        only_service(&self.client.status(None).await?)
-    }
-
-    /// The named services; else those that were deployed from one definition; else the fleet's only one.
-    pub(crate) async fn services_to_roll_back(
-        &self,
-        named: Vec<ServiceName>,
-    ) -> Result<Vec<ServiceName>, Failure> {
-        if !named.is_empty() {
-            return self.services(named).await;
-        }
-        let status = self.client.status(None).await?;
-        match super::application::deployed(&status) {
-            Some(services) => Ok(super::application::with_earlier_release(services, &status)),
-            None => Ok(vec![only_service(&status)?]),
-        }
+        None => Ok(named),
     }
 }
 
@@ -54,7 +27,7 @@ pub(crate) fn only_service(status: &StatusResponse) -> Result<ServiceName, Failu
         [only] => return only.parse().map_err(|error| invalid_id(&error)),
         [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
         [] => "declare a service in the configuration of the hosts",
-        _ => "name one, as the last argument or with --service",
+        _ => "name one with --service, or run this in the folder with its deployinator.toml",
     };
     let text = match names.is_empty() {
         true => "the fleet has no services yet".to_owned(),
@@ -124,6 +97,10 @@ pub(crate) fn known_releases<'a>(
     };
     let mut found: Vec<&Release> =
         history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
+    // A push that deployed nothing can have set the live commit, and is not in the history.
+    found.extend(
+        now.filter(|now| is_same_revision(now.git_rev(), typed)).and_then(|now| now.completed.as_ref()),
+    );
     if found.is_empty() || known().any(|release| release.id == typed) {
         let id = release(known().map(|release| &release.id), typed, action, hint)?;
         found = known().filter(|release| release.id == id).collect();

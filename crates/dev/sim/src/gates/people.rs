@@ -180,7 +180,7 @@ fn push(release: Release, policy: Option<Policy>, also: Vec<ServiceName>) -> Req
         release,
         policy,
         provenance: Default::default(),
-        options: PushOptions { also, downtime: false },
+        options: PushOptions { also, downtime: false, rename_from: None },
     }
 }
 

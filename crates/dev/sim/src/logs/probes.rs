@@ -11,7 +11,7 @@ pub(super) fn of(fleet: &Fleet, name: &ServiceName, service: &Service) -> Vec<Ac
         release: release.clone(),
         policy: None,
         provenance: Provenance::default(),
-        options: PushOptions { also, downtime: false },
+        options: PushOptions { also, downtime: false, rename_from: None },
     };
     let mut requests = vec![
         Request::Rollback,

@@ -28,5 +28,10 @@ fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
         keys: Keys::new(),
         soak: Duration::from_millis(if chance.one_in(2) { chance.below(6000) } else { 0 }),
     };
-    Arc::new(Definition { tasks: Keys::new(), services: names.iter().map(service).collect(), fallback: None })
+    Arc::new(Definition {
+        name: None,
+        tasks: Keys::new(),
+        services: names.iter().map(service).collect(),
+        fallback: None,
+    })
 }

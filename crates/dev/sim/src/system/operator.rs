@@ -141,7 +141,7 @@ impl World {
             19 => self.ask(&service, Request::Stop),
             20 => {
                 let release = release(&format!("{service}-{}", self.events), true);
-                let options = PushOptions { downtime: true, also: Vec::new() };
+                let options = PushOptions { downtime: true, also: Vec::new(), rename_from: None };
                 self.ask(
                     &service,
                     Request::Push { release, policy: None, provenance: Default::default(), options },

@@ -29,7 +29,7 @@ impl World {
         }
         let release = self.scenario.service(services[0]).releases[release].release();
         let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
-        let options = PushOptions { also, downtime };
+        let options = PushOptions { also, downtime, rename_from: None };
         self.ask(
             services[0],
             Request::Push { release, policy: None, provenance: Default::default(), options },

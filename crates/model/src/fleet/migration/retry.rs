@@ -91,7 +91,8 @@ impl ServiceContext<'_> {
             }
         }
         let (first, also) = names.split_first().unwrap_or((&failed.service, &[]));
-        let options = PushOptions { also: also.to_vec(), downtime: failed.downtime.forced };
+        let options =
+            PushOptions { also: also.to_vec(), downtime: failed.downtime.forced, rename_from: None };
         let push =
             Push { release: target, policy: None, provenance: &failed.provenance, options: &options, by };
         self.switch_to(first, |context| context.push(&push))?.map(drop)

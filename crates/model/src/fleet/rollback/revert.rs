@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
                 self.start_rollback(&names, &target, by)?
             }
             RevertAction::Deploy(target) => {
-                let options = PushOptions { also: names[1..].to_vec(), downtime: false };
+                let options = PushOptions { also: names[1..].to_vec(), downtime: false, rename_from: None };
                 let push = Push {
                     release: &target.clone(),
                     policy: None,

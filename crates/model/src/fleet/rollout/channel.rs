@@ -177,9 +177,9 @@ impl ServiceContext<'_> {
         if !names.contains(self.name) {
             names = vec![self.name.clone()];
         }
-        let options = PushOptions { also: names[1..].to_vec(), downtime: false };
+        let options = PushOptions { also: names[1..].to_vec(), downtime: false, rename_from: None };
         let push = Push { release, policy: None, provenance, options: &options, by };
-        let reply = self.switch_to(&names[0], |context| context.push(&push))??;
+        let reply = self.switch_to(&names[0], |context| context.push_as_owner(&push))??;
         for name in &names {
             self.switch_to(name, |context| {
                 context.record_reading(reading, None, false);

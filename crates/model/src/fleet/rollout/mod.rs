@@ -8,6 +8,7 @@ pub(super) mod halt;
 mod joint_push;
 mod lifecycle;
 mod lookup;
+mod ownership;
 mod participants;
 mod pause_resume;
 mod progress;

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admission::{Admission, Claim};
 use crate::{
-    ContractDigest, Policy, Release, RolloutId, ServiceName,
+    ApplicationName, ContractDigest, Policy, Release, RolloutId, ServiceName,
     fleet::{
         Downtime, LEVEL_4, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
         context::ServiceContext, database::per_host_refusal,
@@ -19,6 +19,9 @@ pub struct PushOptions {
     pub also: Vec<ServiceName>,
     /// Stop all hosts before the migration.
     pub downtime: bool,
+    /// The application whose services the release may take over. Needs fleet level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rename_from: Option<ApplicationName>,
 }
 
 /// The arguments of a push.
@@ -41,6 +44,8 @@ impl ServiceContext<'_> {
                     return Err(Rejection::DuplicateService { service: name.clone() }.into());
                 }
                 context.switch_to(name, |context| context.prepare_push(push))??;
+                context
+                    .switch_to(name, |it| it.record_git_rev(&push.release.id, &push.provenance.git_rev))?;
             }
             // Services that are pushed with the same migration must share a database.
             for name in
@@ -60,7 +65,7 @@ impl ServiceContext<'_> {
     }
 
     /// Whether an older client has sent a rollback as this push. Its reason alone proves nothing.
-    fn is_legacy_rollback(
+    pub(super) fn is_legacy_rollback(
         &self,
         Push { release, options, by, .. }: &Push<'_>,
         names: &[ServiceName],
@@ -101,7 +106,7 @@ impl ServiceContext<'_> {
             self.set_policy(policy, by)?;
         }
         let needs_one_migration =
-            0 < release.generation() || (release.migrates && !crate::is_default(*options));
+            0 < release.generation() || (release.migrates && (options.downtime || !options.also.is_empty()));
         if needs_one_migration
             && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
         {

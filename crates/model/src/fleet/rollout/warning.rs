@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Release, ReleaseId, RolloutId, ServiceName,
+    ApplicationName, Release, ReleaseId, RolloutId, ServiceName,
     fleet::{Declaration, LEVEL_4, LEVEL_5, Service, View, context::ServiceContext},
     host::format_duration,
     policy::MigratePer,
@@ -66,6 +66,14 @@ pub enum Warning {
         "{service} could not run twice on a host in {rollout}, so its hosts stop the old release first, which is slower. To try again: `deployinator restart {service} --wait`"
     )]
     StopsFirst { service: ServiceName, rollout: RolloutId },
+    #[error(
+        "{service} has a release without an application name. This push gives it to {application}, with its secrets and data"
+    )]
+    FirstName { service: ServiceName, application: ApplicationName },
+    #[error(
+        "{service} belongs to the application {application}, but this release has no name, so any application can replace it. If it is {application}, add name = \"{application}\" to deployinator.toml"
+    )]
+    NameDropped { service: ServiceName, application: ApplicationName },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -184,6 +192,7 @@ impl ServiceContext<'_> {
         let lacks_backup =
             migrates && service.database.history.expects_backups && view.backup_service().is_none();
         let warnings = [
+            service.name_warning(self.name, release),
             view.rolled_back(release),
             (migrates && service.is_ahead(release))
                 .then(|| Warning::MigratesAgain { release: release.id.clone() }),

@@ -84,7 +84,7 @@ impl World {
     ) -> Result<(), Refusal> {
         loop {
             let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
-            let options = PushOptions { also, downtime };
+            let options = PushOptions { also, downtime, rename_from: None };
             let push = Request::Push {
                 release: release.clone(),
                 policy: None,

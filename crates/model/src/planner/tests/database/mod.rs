@@ -69,7 +69,7 @@ fn contracting(id: &str) -> Release {
 }
 
 fn push_with(release: Release, also: &[&str], downtime: bool) -> Request {
-    let options = PushOptions { also: also.iter().copied().map(name).collect(), downtime };
+    let options = PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
     Request::Push { release, policy: None, provenance: Default::default(), options }
 }
 
@@ -198,7 +198,8 @@ impl Rig {
     }
 
     fn preview(&self, release: &Release, also: &[&str], downtime: bool) -> Result<Vec<Preview>, Refusal> {
-        let options = &PushOptions { also: also.iter().copied().map(name).collect(), downtime };
+        let options =
+            &PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
         preview_each(
             &self.play.fleet,
             &self.play.sightings,

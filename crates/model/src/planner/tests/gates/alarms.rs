@@ -92,7 +92,7 @@ fn a_comparison_that_was_never_read_holds_the_completion() {
         release: release("b"),
         policy: None,
         provenance: Default::default(),
-        options: PushOptions { also: Default::default(), downtime: true },
+        options: PushOptions { also: Default::default(), downtime: true, rename_from: None },
     };
     for (hosts, request, releases) in
         [(1, push("b", None), "b"), (1, Request::Restart, "a"), (3, downtime, "bbb")]

@@ -1,0 +1,61 @@
+//! Keeps one application from replacing another.
+//!
+//! The owner of a service is not stored. It follows from the service's releases, so a rollback also undoes a rename.
+//! Releases have names only from fleet level 5 on.
+
+use super::push::Push;
+use crate::{
+    ApplicationName, Release, ServiceName,
+    fleet::{Refusal, Rejection, Reply, Service, Warning, context::ServiceContext},
+};
+
+impl Service {
+    /// The application of the queued release, else of the one being deployed, else of the current one.
+    fn owner(&self) -> Option<&ApplicationName> {
+        let open = [self.next(), self.active()].into_iter().flatten();
+        let targets = open.filter_map(|rollout| rollout.target.as_ref());
+        targets.chain(self.last_completed()).find_map(Release::application)
+    }
+
+    /// Warns if only one of `release` and the current release has a name, so that they cannot be compared.
+    pub(super) fn name_warning(&self, name: &ServiceName, release: &Release) -> Option<Warning> {
+        let current = self.last_completed().or_else(|| self.active()?.target.as_ref())?;
+        let service = name.clone();
+        match (current.application().cloned(), release.application().cloned()) {
+            (None, Some(application)) => Some(Warning::FirstName { service, application }),
+            (Some(application), None) => Some(Warning::NameDropped { service, application }),
+            _ => None,
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Pushes a release from a caller or a channel. Rollbacks and retries skip this check, because they take their
+    /// release from the service's own history.
+    pub(in crate::fleet) fn push_as_owner(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
+        self.check_owner(push)?;
+        self.push(push)
+    }
+
+    fn check_owner(&self, push: &Push<'_>) -> Result<(), Rejection> {
+        let Some(application) = push.release.application() else { return Ok(()) };
+        let names: Vec<ServiceName> = [self.name].into_iter().chain(&push.options.also).cloned().collect();
+        if self.is_legacy_rollback(push, &names) {
+            return Ok(());
+        }
+        let view = self.view();
+        for name in &names {
+            if let Some(owner) = view.named(name).and_then(|(_, service)| service.owner())
+                && owner != application
+                && Some(owner) != push.options.rename_from.as_ref()
+            {
+                return Err(Rejection::OtherApplication {
+                    service: name.clone(),
+                    owner: owner.clone(),
+                    application: application.clone(),
+                });
+            }
+        }
+        Ok(())
+    }
+}

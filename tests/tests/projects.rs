@@ -1,0 +1,163 @@
+//! Commands in a project's folder use its services, and refuse those of other applications.
+
+use std::{fs, process::Stdio};
+
+use anyhow::{Result, ensure};
+use demo::programs::Released;
+use tests::{OneDaemon, Stage, done, says};
+use tokio::process::Command;
+
+const BOTH: &str = "[service.one]\ncommand = ['sleep', '1000']\n[service.two]\ncommand = ['sleep', '1000']";
+const POLICY: &str = "soak = '100ms'\n";
+
+/// One host with the services `one` and `two`, and with `web`, which is in no project.
+async fn start(release: Option<Released>) -> Result<Stage> {
+    let mut stage = Stage::headless(1, "")?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+        .replace("[service.web]", "[service.one]\n[service.two]\n[service.web]")?;
+    stage.fleet.agents[0].program = release.map(Released::agent).transpose()?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let level = release.map_or(model::fleet::SUPPORTED_LEVEL, |release| release.level);
+    says(&stage, "cluster show", &format!("level {level}")).await?;
+    says(&stage, "status", "two").await?;
+    fs::write(stage.dir().join("quick.toml"), POLICY)?;
+    Ok(stage)
+}
+
+struct Project<'a> {
+    stage: &'a Stage,
+    folder: &'static str,
+}
+
+impl<'a> Project<'a> {
+    fn new(stage: &'a Stage, folder: &'static str, keys: &str) -> Result<Self> {
+        let root = stage.dir().join(folder);
+        fs::create_dir(&root)?;
+        fs::write(root.join("deployinator.toml"), format!("# {folder}\nversion = 1\n{keys}\n{BOTH}"))?;
+        Ok(Self { stage, folder })
+    }
+
+    fn command(&self, arguments: &str) -> Command {
+        let mut command = Command::from(self.stage.fleet.cli());
+        command.current_dir(self.stage.dir().join(self.folder)).args(arguments.split(' '));
+        command.env("XDG_CONFIG_HOME", self.stage.dir()).env_remove("CI");
+        command.stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    async fn expect(&self, arguments: &str, code: i32, words: &[&str]) -> Result<String> {
+        let output = tokio::time::timeout(tests::PATIENCE, self.command(arguments).output()).await??;
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(
+            output.status.code() == Some(code) && words.iter().all(|word| text.contains(word)),
+            "`{arguments}` ended with {}; expected {code} and {words:?}: {text}",
+            output.status
+        );
+        Ok(text)
+    }
+
+    async fn deploy(&self) -> Result<String> {
+        self.expect("push . --policy ../quick.toml --wait", 0, &[]).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_application_is_refused_until_renamed() -> Result<()> {
+    let stage = start(None).await?;
+    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    let wiki = Project::new(&stage, "wiki", "name = 'wiki'")?;
+    shop.deploy().await?;
+    let refusal = ["one belongs to the application shop", "--service wiki-one", "--rename-from shop"];
+    for command in [
+        "push .",
+        "push . --no-upload",
+        "push . --no-upload --dry-run",
+        "push . --rename-from blog",
+        "restart",
+        "rollback",
+        "stop one --reason test --yes",
+        "secrets unset KEY",
+        "run -- true",
+        "logs",
+        "hosts drain h1 --service one",
+    ] {
+        wiki.expect(command, 5, &refusal).await?;
+    }
+    Project::new(&stage, "broken", "name = 'wiki'\noops")?.expect("restart one", 5, &refusal[..1]).await?;
+    wiki.expect("push ../shop one --dry-run", 0, &[]).await?;
+
+    wiki.expect("push . --rename-from shop --wait", 0, &[]).await?;
+    shop.expect("restart", 5, &["belongs to the application wiki"]).await?;
+    wiki.expect("rollback --wait", 0, &[]).await?;
+    shop.expect("restart", 0, &[]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_name_asks_or_warns() -> Result<()> {
+    let stage = start(None).await?;
+    Project::new(&stage, "unnamed", "")?.deploy().await?;
+    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    let push = format!("push {}", stage.dir().join("shop").display());
+    assert_eq!(crate::data::decline(&stage, &push, false).await?, Some(5));
+    shop.expect("push .", 0, &["one has a release without an application name"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_use_the_projects_services() -> Result<()> {
+    let stage = start(None).await?;
+    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    shop.deploy().await?;
+    shop.expect("restart --wait", 0, &[]).await?;
+    let history = shop.expect("history", 0, &[" one ", " two "]).await?;
+    assert_eq!(history.matches("restart").count(), 2, "{history}");
+    shop.expect("watch", 0, &["watching one", "watching two"]).await?;
+    shop.expect("logs", 0, &[]).await?;
+    shop.expect("run -- printenv DEPLOYINATOR_SERVICE", 0, &["one"]).await?;
+    let started = shop.expect("run two --detach -- echo hello", 0, &[]).await?;
+    let run = started.lines().next().unwrap_or_default();
+    shop.expect("runs list", 0, &[run]).await?;
+    shop.expect(&format!("runs logs {run} --follow"), 0, &["hello"]).await?;
+    shop.expect("stop --reason test", 64, &["stop one, two:"]).await?;
+    shop.expect("stop --reason test --yes --wait", 0, &["one is draining", "two is draining"]).await?;
+    shop.expect("start --wait", 0, &["one is starting", "two is starting"]).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_service_prints_the_rest_of_its_push() -> Result<()> {
+    let stage = start(None).await?;
+    Project::new(&stage, "first", "")?.deploy().await?;
+    let project = Project::new(&stage, "second", "")?;
+    let gate = "[[gate]]\nname = 'review'\nat = 'start'\napprovals = 1\nself_approval = true";
+    fs::write(stage.dir().join("gated.toml"), format!("{POLICY}{gate}"))?;
+    project.expect("policy set ../gated.toml", 0, &["of one", "of two"]).await?;
+    done(&stage, &[0], "freeze --reason test").await?;
+    project.expect("push .", 0, &[]).await?;
+    project.expect("abort", 0, &["all services of the push"]).await?;
+    project.expect("push .", 0, &[]).await?;
+
+    let paused = project.expect("pause one", 0, &["deployinator pause --service two"]).await?;
+    let rollout = paused.split(' ').nth(1).unwrap_or_default();
+    project.expect("pause", 0, &["of one", "of two"]).await?;
+    project.expect("resume", 0, &[]).await?;
+    project
+        .expect(&format!("approve {rollout} one"), 0, &[&format!("approve {rollout} --service two")])
+        .await?;
+    project.expect(&format!("approve {rollout}"), 0, &["of two"]).await?;
+    project
+        .expect("gate open freeze one --reason test --yes", 0, &["gate open freeze --service two"])
+        .await?;
+    project.expect("gate open freeze --reason test --yes", 0, &["of two"]).await?;
+    project.expect(&format!("watch {rollout}"), 0, &[]).await.map(drop)
+}
+
+tests::for_each_release!(from level 4: older_fleet_names_the_new_key);
+
+async fn older_fleet_names_the_new_key(release: Released) -> Result<()> {
+    let stage = start(Some(release)).await?;
+    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    for command in ["push .", "push . --no-upload", "push . --dry-run"] {
+        shop.expect(command, 5, &["the key \"name\"", "upgrade all agents, or delete the key"]).await?;
+    }
+    Ok(())
+}
