@@ -267,3 +267,25 @@ async fn a_release_without_definitions_cannot_take_the_port_away() -> Result<()>
     let plain = format!("push {} web", stage.release(&Recipe::good("plain"))?);
     ends_with(&stage, &[], 0, &plain, (5, "would lose the port 8200")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_agent_refuses_a_bad_definition() -> Result<()> {
+    let stage = start(Stage::headless(2, "")?, "").await?;
+    let _taken = TcpListener::bind((stage.fleet.agents[1].address.ip(), 8500))?;
+    let worker = release(&stage, "worker", &format!("{WORKER}\nport = 8500"))?;
+    let web = release(&stage, "web", "port = 8500")?;
+    let exclude = "hosts exclude h2 --service web --reason WHY";
+    for agent in [0, 1] {
+        for flag in ["", " --dry-run"] {
+            let refusal =
+                "h2 cannot run this release: deployinator.toml: line 6: service.worker: port 8500 is taken";
+            ends_with(&stage, &[], agent, &format!("push {worker}{flag}"), (5, refusal)).await?;
+            ends_with(&stage, &[], agent, &format!("push {web}{flag}"), (5, exclude)).await?;
+        }
+    }
+    assert!(stage.history_at(0).await?.is_empty());
+    done(&stage, &[0], &format!("{exclude} --yes")).await?;
+    done(&stage, &[1], &format!("push {web} --dry-run")).await?;
+    done(&stage, &[1], &format!("push {web} --wait")).await?;
+    Ok(())
+}

@@ -83,6 +83,12 @@ impl v1::StatusResponse {
 }
 
 impl v1::ServiceStatus {
+    /// The commit of the completed release, for people.
+    #[must_use]
+    pub fn commit(&self) -> Option<String> {
+        self.git_rev.as_deref().map(Provenance::describe_revision)
+    }
+
     /// Whether this is `@system`.
     #[must_use]
     pub fn is_system(&self) -> bool {
@@ -103,6 +109,18 @@ impl v1::ServiceStatus {
 }
 
 impl v1::HostStatus {
+    /// The service's memory, such as "84 MiB". `None` if it is unknown, or the host's last report is out of date.
+    #[must_use]
+    pub fn memory(&self) -> Option<String> {
+        let bytes = self.health.as_ref()?.memory_bytes.filter(|_| self.silent_ms.is_none())?;
+        let mebibytes = bytes.div_ceil(1 << 20);
+        if mebibytes < 1024 {
+            return Some(format!("{mebibytes} MiB"));
+        }
+        let tenths = (mebibytes * 10 + 512) / 1024;
+        Some(format!("{}.{} GiB", tenths / 10, tenths % 10))
+    }
+
     /// The phase of the change in progress, if any.
     #[must_use]
     pub fn phase(&self) -> Option<v1::HostPhase> {
@@ -135,6 +153,12 @@ impl v1::Channel {
 }
 
 impl v1::Health {
+    /// The automatic restarts of all instances since the service was last started.
+    #[must_use]
+    pub fn restarts(&self) -> u64 {
+        self.instances.iter().map(|instance| u64::from(instance.restarts)).sum()
+    }
+
     /// The number of running instances.
     #[must_use]
     pub fn up(&self) -> usize {

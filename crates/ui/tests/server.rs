@@ -292,6 +292,17 @@ async fn nothing_is_healthy_while_the_fleet_does_not_answer() {
 }
 
 #[tokio::test]
+async fn host_row_shows_restarts_and_memory() {
+    let instances = vec![v1::Instance { pid: Some(7), restarts: 2, ended: None }];
+    let health = v1::Health { instances, memory_bytes: Some(84 << 20), ..Default::default() };
+    let hosts = vec![v1::HostStatus { health: Some(health), ..Default::default() }];
+    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |site| {
+        site.wait_for("services/web", "2 restarts · memory 84 MiB").await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_timeline_says_when_events_are_gone() {
     use v1::events_response::Item;
     with_service(
@@ -368,6 +379,18 @@ async fn the_reason_of_a_push_has_its_own_column() {
     with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
         let page = site.wait_for("services/web", "<th>Reason</th>").await;
         assert!(page.contains(">fix the cart</td>") && page.contains(">ann</td>"), "{page}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn pages_show_the_live_commit() {
+    let git_rev = Some(format!("{}-dirty", "1a2b".repeat(10)));
+    let deployed = v1::ServiceStatus { completed: Some(Default::default()), git_rev, ..Default::default() };
+    with_service(deployed, async |site| {
+        for page in ["", "services/web"] {
+            site.wait_for(page, "commit 1a2b1a2b1a2b with uncommitted changes").await;
+        }
     })
     .await;
 }

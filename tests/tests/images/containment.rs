@@ -188,13 +188,16 @@ async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no
     let push = format!("push {}", save(&stage, &image("one", HEADLESS, &config))?);
     ends_with(&stage, &[], leader, &push, (5, "runc is not installed")).await?;
     std::os::unix::fs::symlink(runc.trim(), folders[leader].join("runc"))?;
-    done(&stage, &[0], &push).await?;
-    says(&stage, "status", "runc is not installed").await?;
+    let refusal = format!("{} cannot run this release: runc is not installed", other.host);
+    ends_with(&stage, &[], leader, &push, (5, &refusal)).await?;
     script(
         &tools.join("runc"),
         r#"echo '{"level": "error", "msg": "the kernel says no"}' > runc.log; exit 1"#,
     )?;
+    done(&stage, &[0], &push).await?;
     says(&stage, "status", "the image cannot be started: the kernel says no").await?;
+    fs::remove_file(tools.join("runc"))?;
+    says(&stage, "status", "runc is not installed").await?;
     assert!(!stage.events_at(0).await?.iter().any(|event| event.text.contains("draining")));
 
     script(

@@ -162,3 +162,19 @@ async fn a_low_port_of_the_host_is_refused() -> Result<()> {
     let push = format!("push {}", save(&stage, &sleeper("one", HEADLESS))?);
     ends_with(&stage, &[], 0, &push, (5, &format!("cannot listen on port {port}"))).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_shows_the_commit_in_the_label() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let outside_ci =
+        ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"].map(|name| (name.into(), String::new()));
+    for commit in ["1a2b3c4", "5d6e7f8"] {
+        let config =
+            json!({ "Cmd": ["sleep", "1000"], "Labels": { "org.opencontainers.image.revision": commit } });
+        let saved = save(&stage, &image("one", HEADLESS, &config))?;
+        ends_with(&stage, &outside_ci, 0, &format!("push {saved} --wait"), (0, "")).await?;
+        says(&stage, "status", &format!("commit: {commit}")).await?;
+    }
+    assert_eq!(stage.history_at(0).await?.len(), 1, "the label is no part of the release id");
+    Ok(())
+}

@@ -40,6 +40,9 @@ pub(crate) struct Push {
     /// Stop all hosts, migrate, and then start the new release. Use it if the old release cannot survive the migration.
     #[arg(long)]
     pub(crate) downtime: bool,
+    /// Rename this application to the name in the release's deployinator.toml. The release takes over its services, secrets and data.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) rename_from: Option<model::ApplicationName>,
     /// Replace each service's policy with this TOML file, or - for standard input.
     #[arg(long, value_name = "FILE")]
     pub(crate) policy: Option<PathBuf>,
@@ -55,9 +58,9 @@ pub(crate) struct Push {
 }
 
 /// Provenance of a release. Defaults come from the environment of GitHub Actions, GitLab or Buildkite.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct ProvenanceArgs {
-    /// Git revision that the release was built from. Detected in CI.
+    /// Git revision that the release was built from. Default: that of the CI run, the image's label or the checkout.
     #[arg(long, value_name = "REV")]
     pub(crate) git_rev: Option<String>,
     /// URL of the CI run that pushes the release. Detected in CI.

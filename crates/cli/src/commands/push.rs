@@ -1,5 +1,7 @@
 //! `push`: deploys a release to one or more services.
 
+mod admission;
+mod checkout;
 mod promotion;
 mod provenance;
 mod services;
@@ -14,7 +16,6 @@ use api::{
     Exit, provenance_to_wire,
     v1::{Policy, PushRequest},
 };
-use dirstore::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
 
 use self::{
@@ -28,8 +29,9 @@ use super::{
         confirm, fleet_level,
         folder::macos,
         follow::{IfDown, report_and_follow},
-        image_source::ImageSource,
-        input, scratch, source, witness,
+        input, scratch,
+        source::{self, Source, SourceKind},
+        witness,
     },
 };
 use crate::{
@@ -42,77 +44,87 @@ use crate::{
 const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure> {
-    let source = match (&args.from_fleet, &args.source) {
+    let origin = match (&args.from_fleet, &args.source) {
         (Some(fleet), _) => {
-            Source::Fleet(Promotion::find(context, fleet, &args.services.names()).await?.into())
+            Origin::Fleet(Promotion::find(context, fleet, &args.services.names()).await?.into())
         }
         (None, typed) => {
-            Source::Typed { path: checked_source(&args, &typed.clone().unwrap_or_default())?, opened: None }
+            Origin::Typed { source: checked_source(&args, &typed.clone().unwrap_or_default())?, opened: None }
         }
     };
     // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
-    let needs_scratch = source.path().is_some_and(|path| {
-        !(Archive::is_named(path) || Path::new(path).is_dir())
-            || source::is_store_path(Path::new(path))
-            || ImageSource::parse(path).is_some()
-    });
-    let pushing = check_and_push(context, args, source);
-    if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await }
+    let needs_scratch =
+        origin.source().is_some_and(|source| !matches!(source.kind, SourceKind::Directory | SourceKind::Url));
+    let pushing = check_and_push(context, args, origin);
+    let result = if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await };
+    result.map_err(admission::explain_unknown_key)
 }
 
 /// Where the release comes from.
-enum Source {
-    /// A path or an address. `opened` is its release, if that had to be read to choose the services.
+enum Origin {
+    /// The command's argument. `opened` is its release, if that had to be read to choose the services.
     Typed {
-        path: String,
+        source: Source,
         opened: Option<Local>,
     },
     Fleet(Box<Promotion>),
 }
 
-impl Source {
-    fn path(&self) -> Option<&str> {
-        if let Self::Typed { path, .. } = self { Some(path) } else { None }
+impl Origin {
+    fn source(&self) -> Option<&Source> {
+        if let Self::Typed { source, .. } = self { Some(source) } else { None }
     }
 }
 
-async fn check_and_push(context: &mut Context, args: Push, mut source: Source) -> Result<u8, Failure> {
+async fn check_and_push(context: &mut Context, args: Push, mut origin: Origin) -> Result<u8, Failure> {
     let file = args.policy.as_deref().map(PolicyFile::read).transpose()?;
-    let services = services::choose(context, &args, &mut source).await?;
+    let services = services::choose(context, &args, &mut origin).await?;
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
         file.check_pace(context, &services).await?;
     }
     let policy = file.map(|file| file.policy);
-    let feature = fleet_level::push_feature(&args, &services, source.path(), policy.as_ref());
+    let feature = fleet_level::push_feature(&args, &services, origin.source(), policy.as_ref());
     fleet_level::require(context, feature).await?;
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
     }
-    if let Some(path) = source.path().filter(|path| Archive::is_named(path)) {
-        wait_for_fetch(context, &services[0], path).await?;
+    if let Some(Source { name, kind: SourceKind::Url }) = origin.source() {
+        wait_for_fetch(context, &services[0], name).await?;
     }
-    deliver_and_push(context, args, &services, source, policy.map(Into::into)).await
+    deliver_and_push(context, args, &services, origin, policy.map(Into::into)).await
 }
 
 async fn deliver_and_push(
     context: &mut Context,
     args: Push,
     services: &[ServiceName],
-    source: Source,
+    origin: Origin,
     policy: Option<Policy>,
 ) -> Result<u8, Failure> {
-    let (source, mut delivery, from) = match source {
-        Source::Typed { path, opened } => {
-            let delivery = upload::deliver(&context.client, services, &path, opened, &args).await?;
-            (path, delivery, args.from)
+    let environment = |name: &str| std::env::var(name).ok();
+    let (source, mut delivery, provenance) = match origin {
+        Origin::Typed { source, opened } => {
+            let mut provenance = provenance::resolve(args.from.clone(), environment);
+            let detects = args.from.git_rev.is_none() && provenance.git_rev.is_empty();
+            // Read it first, because the user may go on working during a long upload.
+            let checked_out = if detects { checkout::revision(&source, &args.exclude).await } else { None };
+            let delivery = upload::deliver(&context.client, services, &source, opened, &args).await?;
+            if detects && !args.no_upload {
+                provenance.git_rev = provenance::detected(&delivery, checked_out).await.unwrap_or_default();
+            }
+            (source.name, delivery, provenance)
         }
-        Source::Fleet(promotion) => {
+        Origin::Fleet(promotion) => {
             let local = promotion.download(context).await?;
             let delivery =
                 upload::deliver_required(&context.client, services, local.into(), "a promotion", &args)
                     .await?;
-            (String::new(), delivery, promotion.inherit_provenance(args.from))
+            (
+                String::new(),
+                delivery,
+                provenance::resolve(promotion.inherit_provenance(args.from), environment),
+            )
         }
     };
     for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
@@ -124,8 +136,9 @@ async fn deliver_and_push(
         source: delivery.uploads().first().map_or_else(|| source.clone(), Upload::pushed_source),
         policy,
         downtime: args.downtime,
+        rename_from: args.rename_from.as_ref().map(ToString::to_string),
         by: Some(operator(args.by).into()),
-        provenance: provenance_to_wire(provenance::resolve(from, |name| std::env::var(name).ok())),
+        provenance: provenance_to_wire(provenance),
         basis: None,
     };
     if args.dry_run {
@@ -135,7 +148,8 @@ async fn deliver_and_push(
         return Ok(preview.exit());
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
-    let confirmed = confirm_dropped_folders(context, services, &push).await?;
+    let mut confirmed = admission::confirm_first_name(&context.client, services, &push).await?;
+    confirmed.extend(confirm_dropped_folders(context, services, &push).await?);
     let mut pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     pushed.warnings.retain(|warning| !confirmed.contains(warning));
     delivery.warn_if_different(pushed.release.as_ref());
@@ -203,13 +217,13 @@ async fn has_persistent_folders(context: &Context, services: &[ServiceName]) -> 
 }
 
 /// Resolves the source argument, and warns about likely mistakes.
-fn checked_source(args: &Push, typed: &Path) -> Result<String, Failure> {
+fn checked_source(args: &Push, typed: &Path) -> Result<Source, Failure> {
     if input::is_stdin(typed) && args.policy.as_deref().is_some_and(input::is_stdin) {
         let text = "push: release and policy cannot both be on standard input";
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
     let source = source::resolve(typed, args.sha256.as_deref())?;
-    if model::output::has_token(&source) {
+    if model::output::has_token(&source.name) {
         crate::render::warn(
             "the address has a token in its query. The token is hidden in output, but every voter stores \
              it: use store.headers on the hosts instead",
@@ -217,10 +231,10 @@ fn checked_source(args: &Push, typed: &Path) -> Result<String, Failure> {
     }
     // A directory is checked later, with its exclusions, and an archive when it is unpacked.
     if !args.no_upload {
-        let (action, path) = (format!("push {source}"), Path::new(&source));
-        macos::check_executable(&action, path)?;
-        if source::is_store_path(path) {
-            macos::check_store_path(&action, path)?;
+        let action = format!("push {source}");
+        macos::check_executable(&action, source.path())?;
+        if source.kind == SourceKind::StorePath {
+            macos::check_store_path(&action, source.path())?;
         }
     }
     Ok(source)

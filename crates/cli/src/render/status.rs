@@ -257,7 +257,18 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         }
         active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
     }
-    if let Some(by) = &service.stopped {
+    if let (Some(release), Some(commit)) = (&service.completed, service.commit()) {
+        // While hosts may run another release, say which one is meant.
+        if service.active.is_some() || service.mixed {
+            line(&format!("commit of {}: {commit}", release.id));
+        } else {
+            line(&format!("commit: {commit}"));
+        }
+    }
+    if service.hosts.is_empty() && !service.is_system() {
+        let name = &service.service;
+        line(&format!("no host has it in its configuration; if it is no longer needed: `deployinator remove {name}`"));
+    } else if let Some(by) = &service.stopped {
         line(&stopped_line(service, by));
     }
     let slots = service.slots.clone().unwrap_or_default();

@@ -192,6 +192,7 @@ pub(crate) fn service() -> ServiceStatus {
         last_good_push: 0,
         rollback_target: None,
         rolled_back: Vec::new(),
+        git_rev: None,
         completed: Some(release("dir-1111")),
         quarantine: vec![Quarantine {
             release: "dir-0bad".into(),

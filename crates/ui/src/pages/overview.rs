@@ -62,7 +62,10 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             th scope="row" { a href=(page.link(Route::Service(name))) { (name) } }
             td { (badge(widgets::state(snapshot.state_of(service)))) }
             td { (hosts::meter(service)) p.small.muted { (hosts::capacity(service)) } }
-            td { (widgets::release(service.completed.as_ref(), name)) }
+            td {
+                (widgets::release(service.completed.as_ref(), name))
+                @if let Some(commit) = service.commit() { div { "commit " (commit) } }
+            }
             td.wide {
                 @if let Some(current) = snapshot.current_rollout(service) {
                     a href=(page.link(Route::Rollout(name, current.id))) { "r" (current.id) }

@@ -44,6 +44,7 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let summary = html! {
         @if state == State::Unknown { "Last known: " }
         (hosts::capacity(service)) " · " (widgets::release(service.completed.as_ref(), name))
+        @if let Some(commit) = service.commit() { " · commit " (commit) }
         @if let Some(by) = &service.stopped { " · stopped by " (operator(by)) }
     };
     widgets::hero(widgets::state(state).0, &headline(service, state), &summary)

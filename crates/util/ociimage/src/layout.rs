@@ -18,6 +18,7 @@ use crate::{
 const OCI_INDEX: &str = "index.json";
 const DOCKER_MANIFEST: &str = "manifest.json";
 const NAME_ANNOTATIONS: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
+const REVISION_LABEL: &str = "org.opencontainers.image.revision";
 /// The limit for the indexes and manifests that are read to find an image.
 const MAX_DESCRIPTORS: usize = 1024;
 const BUFFER_BYTES: usize = 256 << 10;
@@ -42,6 +43,8 @@ pub struct Layout {
     pub config: Config,
     /// In the order of `config.layers`.
     pub layers: Vec<Blob>,
+    /// The commit in its label. It is not in `config`, because labels are no part of the release id.
+    pub revision: Option<String>,
 }
 
 /// A layer as the layout stores it.
@@ -68,6 +71,8 @@ impl Layout {
             }
             _ => store.select_saved(selection)?,
         };
+        let labels = config.config().as_ref().and_then(|config| config.labels().as_ref());
+        let revision = labels.and_then(|labels| labels.get(REVISION_LABEL)).cloned();
         let config = Config::from_oci(&config)?;
         if config.layers.len() != layers.len() {
             let (listed, configured) = (layers.len(), config.layers.len());
@@ -75,7 +80,7 @@ impl Layout {
                 "its manifest lists {listed} layers, but its configuration {configured}"
             ));
         }
-        Ok(Self { config, layers })
+        Ok(Self { config, layers, revision })
     }
 }
 

@@ -9,11 +9,11 @@ use std::{
 use model::StageProgress;
 use ociimage::{Blob, Files as _, Layout, Platform, Selection};
 
-use super::fetches::TempFolder;
+use super::{fetches::TempFolder, unpack::Unpacked};
 use crate::{
     error::StoreError,
     limits::Limits,
-    listing::{FileHash, Listing, hex},
+    listing::{FileHash, hex},
     release_dir::ReleaseDir,
     tree::{Bounds, PRIVATE, Tree},
 };
@@ -41,7 +41,7 @@ pub(super) fn convert_unpacked(
     hashes: &HashMap<PathBuf, FileHash>,
     options: &ImageOptions,
     root: &Path,
-) -> Result<Listing, StoreError> {
+) -> Result<Unpacked, StoreError> {
     let folder = TempFolder(root.with_added_extension("layout"));
     let moved = fs::rename(root, &folder.0).and_then(|()| fs::canonicalize(&folder.0));
     let moved = moved.map_err(StoreError::io("move aside", root))?;
@@ -55,19 +55,19 @@ pub(super) fn convert_local(
     options: &ImageOptions,
     to: &Path,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<Listing, StoreError> {
+) -> Result<Unpacked, StoreError> {
     convert(None, &Layout::open(folder, &options.selection, false)?, &|_| None, options, to, progress)
 }
 
 /// `hash_of` knows the blobs that are temporary files, which need not be copied.
 fn convert(
     release_dir: Option<&ReleaseDir>,
-    Layout { config, layers }: &Layout,
+    Layout { config, layers, revision }: &Layout,
     hash_of: &dyn Fn(&Blob) -> Option<FileHash>,
     options: &ImageOptions,
     to: &Path,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<Listing, StoreError> {
+) -> Result<Unpacked, StoreError> {
     let bounds = ImageBounds(release_dir);
     let mut tree = Tree::new(to, &bounds)?;
     let size = |blob: &Blob| blob.path.metadata().map_or(0, |found| found.len());
@@ -86,7 +86,7 @@ fn convert(
         tree.file(Path::new(manifest::FILE), PRIVATE, None, &*manifest)?;
     }
     manifest::check_image(to, config, &files).map_err(StoreError::InvalidRelease)?;
-    Ok(tree.end()?.0)
+    Ok(Unpacked { listing: tree.end()?.0, migrates: false, revision: revision.clone() })
 }
 
 fn add_layer(

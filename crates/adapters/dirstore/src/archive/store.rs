@@ -24,7 +24,7 @@ use super::{
     Archive, ImageOptions,
     download::Download,
     fetches::{ArchiveInfo, FetchResult, Fetched, Fetches, State, TempFolder},
-    unpack::unpack,
+    unpack::{Unpacked, unpack},
 };
 use crate::{Store, error::StoreError, release_dir::ReleaseDir, summary::Summary};
 
@@ -150,7 +150,7 @@ async fn download_and_unpack(
     let length = download.length();
     let (into, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let unpacking = spawn_blocking(move || {
-        let (listing, migrates) = unpack(
+        let Unpacked { listing, migrates, .. } = unpack(
             Some(&release_dir),
             release_dir.target,
             chunks,

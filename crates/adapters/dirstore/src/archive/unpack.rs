@@ -32,8 +32,15 @@ const MAX_METADATA_BYTES: u64 = 1 << 20;
 /// Limit on the total size of all paths, which are also held in memory.
 pub(super) const MAX_TOTAL_NAME_BYTES: u64 = 24 << 20;
 
-/// Unpacks a stream into the new directory `to`. `length` is the stream's size, if known. Returns the listing, and whether
-/// the release has a migration.
+/// A release that was written to a directory.
+pub(super) struct Unpacked {
+    pub(super) listing: Listing,
+    pub(super) migrates: bool,
+    /// The commit in an image's label.
+    pub(super) revision: Option<String>,
+}
+
+/// Unpacks a stream into the new directory `to`. `length` is the stream's size, if known.
 pub(super) fn unpack(
     release_dir: Option<&ReleaseDir>,
     target: Target,
@@ -41,7 +48,7 @@ pub(super) fn unpack(
     length: Option<u64>,
     to: &Path,
     image: &ImageOptions,
-) -> Result<(Listing, bool), StoreError> {
+) -> Result<Unpacked, StoreError> {
     let received = Rc::new(Cell::new(0));
     let content =
         format::detect(ChunkReader::new(chunks, received.clone())).map_err(|error| read_error(&error))?;
@@ -63,10 +70,10 @@ pub(super) fn unpack(
         Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?,
     }
     if target == Target::Service && ociimage::is_layout(to) {
-        return image::convert_unpacked(release_dir, &tree.into_hashes(), image, to)
-            .map(|listing| (listing, false));
+        return image::convert_unpacked(release_dir, &tree.into_hashes(), image, to);
     }
-    tree.end()
+    let (listing, migrates) = tree.end()?;
+    Ok(Unpacked { listing, migrates, revision: None })
 }
 
 fn untar(tree: &mut Tree<'_>, stream: impl Read) -> Result<(), StoreError> {

@@ -7,11 +7,11 @@ use std::{
 };
 
 use api::v1::{
-    DroppedFoldersRequest, DroppedFoldersResponse, FollowRequest, FollowResponse, FormRequest, FormResponse,
-    HoldsRequest, HoldsResponse, HostLogsRequest, KeysRequest, KeysResponse, ListedRequest, ListedResponse,
-    LogsResponse, ProposeRequest, ProposeResponse, RelaySightingsRequest, RelaySightingsResponse,
-    SightRequest, SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
-    TrackRequest, TrackResponse, agent_server::Agent,
+    CheckDefinitionRequest, CheckDefinitionResponse, DroppedFoldersRequest, DroppedFoldersResponse,
+    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
+    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
+    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
+    StandingResponse, SucceedRequest, SucceedResponse, TrackRequest, TrackResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -42,7 +42,7 @@ use crate::{
             proposers::{check_proposer, is_restore_by_member},
             signed_calls,
         },
-        public::{answers::service_name, dropped_folders},
+        public::{answers::service_name, dropped_folders, host_checks},
     },
     membership::{forming::request::FormingRequest, handle::Membership, recovery::survey},
 };
@@ -320,6 +320,15 @@ impl Agent for InternalService {
         let service = service_name(&request.service)?;
         let state = &self.backend.handle.context().settings.agent.state_dir;
         Ok(Response::new(atomicfile::blocking(|| dropped_folders::of_this_host(state, &service, &request))))
+    }
+
+    async fn check_definition(
+        &self,
+        request: Request<CheckDefinitionRequest>,
+    ) -> Result<Response<CheckDefinitionResponse>, Status> {
+        let request = request.into_inner();
+        self.membership(request.version, &request.cluster)?;
+        host_checks::of_this_host(self.backend.handle.context(), request).await.map(Response::new)
     }
 
     async fn track(&self, request: Request<TrackRequest>) -> Result<Response<TrackResponse>, Status> {

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use api::{Push, v1};
+use api::v1;
 use config::Definition;
-use futures_util::{StreamExt as _, future::join_all, stream};
+use futures_util::{StreamExt as _, stream};
 use host::data::Data;
 use model::{Release, ServiceName, secrets::list};
 use tokio::time::{Instant, timeout_at};
@@ -21,11 +21,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const CONCURRENT_CALLS: usize = 32;
 
 impl Dispatcher {
-    pub(super) async fn data_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
-        let each = push.services().map(|service| self.data_warnings_of(service, release));
-        join_all(each).await.concat()
-    }
-
     pub(super) async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
         // Without a status there is no leader, and the request fails too.
         let status = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
@@ -36,7 +31,7 @@ impl Dispatcher {
     }
 }
 
-async fn of_service(
+pub(super) async fn of_service(
     link: &Link,
     service: &ServiceName,
     status: v1::ServiceStatus,

@@ -20,6 +20,7 @@ use tonic::Status;
 use super::{
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
+    host_checks::Warnings,
     routing::Client,
 };
 use crate::{
@@ -46,13 +47,10 @@ pub(crate) async fn push(
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
-    let mut data_warnings = Vec::new();
-    let mut warnings = Vec::new();
-    if is_direct {
-        dispatcher.check_definition(&push, &release).await?;
-        data_warnings = dispatcher.data_warnings(&push, &release).await;
-        warnings = [data_warnings.clone(), dispatcher.host_warnings(&push, &release)].concat();
-    }
+    // An older leader would drop the fields that it does not know, and simulate another push.
+    dispatcher.check_readable(&push.clone().into_act(release.clone())).await?;
+    let warnings =
+        if is_direct { dispatcher.check_on_hosts(&push, &release).await? } else { Warnings::default() };
     let is_system = push.service.is_system();
     let finding =
         if is_direct && is_system { system::check(dispatcher.context(), &release.id).await } else { None };
@@ -76,8 +74,8 @@ pub(crate) async fn push(
     if let Some(finding) = finding {
         finding.add_to(&mut first, &dispatcher.context().settings.agent.host);
     }
-    first.warnings.extend(warnings);
-    first.data_warnings = data_warnings;
+    first.warnings.extend(warnings.all());
+    first.data_warnings = warnings.data;
     let also = std::mem::take(&mut first.also);
     let each = [first].into_iter().chain(also).zip(obstacles);
     Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))
@@ -208,6 +206,9 @@ fn with_obstacles(
         return preview;
     }
     for (host, why) in obstacles {
+        if preview.left_out.iter().any(|left_out| left_out.host == host.as_str()) {
+            continue;
+        }
         let why = Why::Staging { host, trouble: Some(why) };
         let hold = hold((
             Hold {

@@ -7,6 +7,7 @@ pub(crate) mod dropped_folders;
 pub(crate) mod dry_run;
 pub(crate) mod forming_status;
 pub(crate) mod forwarded;
+pub(crate) mod host_checks;
 pub(crate) mod logs;
 mod policies;
 mod push;

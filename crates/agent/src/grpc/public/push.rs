@@ -1,7 +1,6 @@
 //! Starts rollouts.
 
 use api::{Push, v1};
-use host::checks::definition;
 use model::{Release, RolloutId, fleet::Act};
 use tonic::Status;
 
@@ -33,7 +32,7 @@ impl Dispatcher {
         incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
-        self.check_definition(&push, &release).await?;
+        let warnings = self.check_on_hosts(&push, &release).await?.all();
         let (membership, mut unshared) = (self.membership()?, Vec::new());
         for service in push.services() {
             // A push by release id has fetched no archive to share.
@@ -43,8 +42,6 @@ impl Dispatcher {
                 unshared.push(service.clone());
             }
         }
-        let warnings =
-            [self.data_warnings(&push, &release).await, self.host_warnings(&push, &release)].concat();
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let act = push.into_act(release.clone());
         let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
@@ -54,17 +51,5 @@ impl Dispatcher {
         self.add_warnings(&mut response, &services).await;
         response.warnings.extend(warnings);
         Ok(response)
-    }
-
-    /// Says where this host's settings change the meaning of the release's.
-    pub(super) fn host_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
-        let (on_disk, _) = self.context().configuration.on_disk();
-        let settings = &on_disk.settings;
-        let mut warnings = Vec::new();
-        for (name, own) in push.services().filter_map(|name| settings.services.get_key_value(name)) {
-            warnings.extend(definition::override_warning(own, name, release));
-            warnings.extend(definition::limits_warning(own, name, release));
-        }
-        warnings.iter().map(|text| format!("{} {text}", settings.agent.host)).collect()
     }
 }

@@ -14,10 +14,7 @@ use tonic::Status;
 
 use super::dispatch::{Dispatcher, Incoming};
 use crate::{distribution::refusal::not_a_release, membership::handle::Membership};
-use host::{
-    checks::definition,
-    store::{HostStore, sources},
-};
+use host::store::{HostStore, sources};
 
 /// How long to wait for an archive before reporting progress to the caller.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -68,34 +65,6 @@ impl Dispatcher {
             return self.resolve_upload(&push.service, id).await;
         }
         self.store_for(&push.service)?.resolve(&push.source).await.map_err(|error| not_a_release(&error))
-    }
-
-    /// Refuses a definition that this host cannot run. Other hosts report their obstacles during staging.
-    pub(super) async fn check_definition(&self, push: &Push, release: &Release) -> Result<(), Status> {
-        let membership = self.membership()?;
-        let fleet = membership.link.node().state().borrow().clone();
-        let takes_part = |service: &&ServiceName| {
-            let here = fleet.hosts.get(membership.link.host()).and_then(|host| host.services.get(*service));
-            here.is_some_and(|here| here.excluded.is_none() && here.parked.is_none())
-        };
-        let services: Vec<ServiceName> = push.services().filter(takes_part).cloned().collect();
-        let (settings, release) =
-            (self.context().configuration.on_disk().0.settings.clone(), release.clone());
-        let beside = push.policy.as_ref().map(|policy| policy.beside);
-        let folder = self.context().configuration.path().to_owned();
-        let check = move || {
-            services.iter().find_map(|name| {
-                definition::https_port_obstacle(&folder, &settings, name, &release)
-                    .or_else(|| definition::obstacle(&settings, name, &release, beside))
-            })
-        };
-        match tokio::task::spawn_blocking(check).await {
-            Ok(Some(why)) => Err(refusal::rejected(
-                format!("{} cannot run this release: {why}", membership.link.host()),
-                None,
-            )),
-            _ => Ok(()),
-        }
     }
 
     /// Fetches an archive, and reports the progress.
@@ -200,6 +169,6 @@ pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(),
     else {
         return Ok(());
     };
-    let declared = fleet.services.keys().filter(|name| !name.is_system()).cloned().collect();
+    let declared = fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
     Err(refusal::refused(&Refusal::UnknownService { service: service.clone(), declared }))
 }

@@ -50,6 +50,9 @@ impl Promotion {
             Some(services) => services,
             None => vec![lookup::only_service(&status)?],
         };
+        if named.is_empty() {
+            application::check_owner(&status, &services)?;
+        }
         let release_of = |name: &ServiceName| {
             let service = status.service(name.as_str());
             serving(service.ok_or_else(|| {
@@ -66,7 +69,10 @@ impl Promotion {
         let history = client.history(&services[0], 0).await?.rollouts.into_iter();
         let mut pushes =
             history.filter(|rollout| rollout.target.as_ref().is_some_and(|it| it.id == releases[0].id));
-        let provenance = pushes.find_map(|rollout| rollout.provenance).unwrap_or_default();
+        let mut provenance = pushes.find_map(|rollout| rollout.provenance).unwrap_or_default();
+        if let Some(git_rev) = status.service(services[0].as_str()).and_then(|it| it.git_rev.clone()) {
+            provenance.git_rev = git_rev;
+        }
         Ok(Self { fleet: fleet.to_owned(), release: releases[0].clone(), client, services, provenance })
     }
 
@@ -94,7 +100,8 @@ impl Promotion {
     pub(super) fn inherit_provenance(&self, typed: ProvenanceArgs) -> ProvenanceArgs {
         let inherited = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         ProvenanceArgs {
-            git_rev: typed.git_rev.or(inherited(&self.provenance.git_rev)),
+            // An unknown revision stays unknown: this CI run has not built the release.
+            git_rev: typed.git_rev.or_else(|| Some(self.provenance.git_rev.clone())),
             author: typed.author.or(inherited(&self.provenance.author)),
             ci_run: typed.ci_run,
         }

@@ -1,20 +1,18 @@
-//! Collects the provenance of a release from the options and the CI environment.
+//! Collects the provenance of a release from the options, the CI environment, an image's label and the checkout.
+
+use std::path::Path;
 
 use model::fleet::Provenance;
 
-use crate::args::ProvenanceArgs;
+use super::{checkout, upload::Delivery};
+use crate::{args::ProvenanceArgs, render};
 
-/// Environment values are truncated to this length, so that an auto-detected value cannot get a push rejected.
+/// Detected values are truncated to this length, so that they cannot get a push rejected.
 const LIMIT_BYTES: usize = 512;
 
 /// Options take precedence over the environment.
 pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option<String>) -> Provenance {
-    let variable = |name: &str| {
-        let value = environment(name)?;
-        let value: String = value.chars().filter(|letter| !letter.is_control()).collect();
-        let value = &value[..value.floor_char_boundary(LIMIT_BYTES)];
-        (!value.is_empty()).then(|| value.to_owned())
-    };
+    let variable = |name: &str| one_line(&environment(name)?);
     let first = |names: [&str; 3]| names.into_iter().find_map(variable);
     let github = || {
         let (server, repository) = (variable("GITHUB_SERVER_URL")?, variable("GITHUB_REPOSITORY")?);
@@ -28,6 +26,36 @@ pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option
         ci_run: args.ci_run.or_else(run).unwrap_or_default(),
         author: args.author.or_else(author).unwrap_or_default(),
     }
+}
+
+/// The revision of a release for which neither the options nor CI name one. `checked_out` is that of the local files.
+pub(super) async fn detected(delivery: &Delivery, checked_out: Option<String>) -> Option<String> {
+    match (delivery, delivery.image()) {
+        // The hosts' copy may be another build.
+        (Delivery::NotUploaded { .. }, _) => None,
+        (_, Some(image)) => from_label(image.revision()?, Path::new(".")).await,
+        (_, None) => checked_out,
+    }
+}
+
+/// An image inherits the labels of its base image, so a project that builds images must know the commit.
+async fn from_label(label: &str, project: &Path) -> Option<String> {
+    let label = one_line(label.trim())?;
+    let builds_images = ["Dockerfile", "Containerfile"].iter().any(|name| project.join(name).exists());
+    if builds_images && checkout::lacks(project, label.trim_end_matches(Provenance::DIRTY)).await {
+        render::warn(&format!(
+            "the image's label names commit {label}, which is not in this checkout and may be that of a base image. \
+             To record a commit, pass --git-rev"
+        ));
+        return None;
+    }
+    Some(label)
+}
+
+fn one_line(value: &str) -> Option<String> {
+    let value: String = value.chars().filter(|letter| !letter.is_control()).collect();
+    let value = &value[..value.floor_char_boundary(LIMIT_BYTES)];
+    (!value.is_empty()).then(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -60,6 +88,16 @@ mod tests {
         assert_eq!(provenance([None; 3], &gitlab), ["3c4d", "https://gitlab/1", ""]);
         assert_eq!(provenance([None; 3], &github[..3]), ["1a2b", "", ""], "half an address is none");
         assert_eq!(provenance([None; 3], &[]), ["", "", ""]);
+    }
+
+    #[tokio::test]
+    async fn a_base_images_label_is_ignored() {
+        let project = checkout::tests::Project::new().await;
+        let foreign = "1".repeat(40);
+        assert_eq!(from_label(&foreign, project.path()).await.as_ref(), Some(&foreign));
+        project.write("Dockerfile");
+        assert_eq!(from_label(&foreign, project.path()).await, None);
+        assert_eq!(from_label(&project.head, project.path()).await.as_ref(), Some(&project.head));
     }
 
     #[test]

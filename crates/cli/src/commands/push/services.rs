@@ -6,15 +6,17 @@ use api::{
     Exit,
     v1::{PushRequest, StatusResponse},
 };
-use dirstore::Archive;
 use model::{ServiceName, fleet::LEVEL_4};
 
-use super::{Local, Source, upload::image, wait_for_fetch};
+use super::{Local, Origin, upload::image, wait_for_fetch};
 use crate::{
     args::Push,
     commands::{
         Context,
-        shared::{application, fleet_level, image_source::ImageSource, lookup, source::is_store_path},
+        shared::{
+            application, fleet_level, lookup,
+            source::{Source, SourceKind},
+        },
     },
     failure::Failure,
 };
@@ -23,24 +25,26 @@ use crate::{
 pub(super) async fn choose(
     context: &Context,
     args: &Push,
-    source: &mut Source,
+    origin: &mut Origin,
 ) -> Result<Vec<ServiceName>, Failure> {
     let named = args.services.names();
-    let mut defined = match source {
+    let mut defined = match origin {
         _ if named.iter().any(ServiceName::is_system) => Vec::new(),
-        Source::Fleet(promotion) => application::defined_by(&promotion.release),
-        Source::Typed { path, .. } if ImageSource::parse(path).is_some() => Vec::new(),
-        Source::Typed { path, .. } => in_directory(path)?,
+        Origin::Fleet(promotion) => application::defined_by(&promotion.release),
+        Origin::Typed { source, .. } => match source.kind {
+            SourceKind::Directory | SourceKind::StorePath => in_directory(&source.name)?,
+            SourceKind::File | SourceKind::Image(_) | SourceKind::Url => Vec::new(),
+        },
     };
     if !named.is_empty() && defined.is_empty() {
-        return context.services(named).await;
+        return lookup::distinct(named);
     }
     let status = context.client.status(None).await?;
     if defined.is_empty() && 1 < status.services.len() {
-        defined = match source {
-            Source::Fleet(promotion) => return application::with_hosts(&promotion.services, &status),
-            Source::Typed { path, opened } => {
-                in_archive_or_cache(context, args, &status, path, opened).await?
+        defined = match origin {
+            Origin::Fleet(promotion) => return application::with_hosts(&promotion.services, &status),
+            Origin::Typed { source, opened } => {
+                in_archive_or_cache(context, args, &status, source, opened).await?
             }
         };
     }
@@ -48,7 +52,7 @@ pub(super) async fn choose(
         return Ok(vec![lookup::only_service(&status)?]);
     }
     fleet_level::check_at_least(LEVEL_4, &status, "a release that defines its services")?;
-    if named.is_empty() { application::with_hosts(&defined, &status) } else { context.services(named).await }
+    if named.is_empty() { application::with_hosts(&defined, &status) } else { lookup::distinct(named) }
 }
 
 /// Reports an invalid definition before anything is uploaded.
@@ -68,26 +72,29 @@ async fn in_archive_or_cache(
     context: &Context,
     args: &Push,
     status: &StatusResponse,
-    path: &str,
+    source: &Source,
     opened: &mut Option<Local>,
 ) -> Result<Vec<ServiceName>, Failure> {
-    let root = Path::new(path);
-    if (root.is_file() && !is_store_path(root)) || ImageSource::parse(path).is_some() {
-        let local = opened.insert(image::open(&context.client, path, args).await?);
+    if matches!(source.kind, SourceKind::File | SourceKind::Image(_)) {
+        let local = opened.insert(image::open(&context.client, source, args).await?);
         return local.unpacked().map_or(Ok(Vec::new()), |root| in_directory(&root.to_string_lossy()));
     }
-    if root.exists() || status.fleet_level < LEVEL_4 {
+    if source.path().exists() || status.fleet_level < LEVEL_4 {
         return Ok(Vec::new());
     }
     // Only an agent can read the release. A preview does so for any service that accepts this caller and source.
     let mut refusal = None;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         let preview = async {
-            if Archive::is_named(path) {
-                wait_for_fetch(context, &service, path).await?;
+            if source.kind == SourceKind::Url {
+                wait_for_fetch(context, &service, &source.name).await?;
             }
-            let push =
-                PushRequest { service: service.to_string(), source: path.into(), ..Default::default() };
+            let push = PushRequest {
+                service: service.to_string(),
+                source: source.name.clone(),
+                rename_from: args.rename_from.as_ref().map(ToString::to_string),
+                ..Default::default()
+            };
             Ok::<_, Failure>(context.client.preview_push(push).await?)
         };
         match preview.await {

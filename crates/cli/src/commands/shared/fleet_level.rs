@@ -1,12 +1,10 @@
 //! Refuses requests that an older agent would accept while silently ignoring a part of them.
 
-use std::path::Path;
-
 use api::{Exit, v1::StatusResponse};
 use manifest::Manifest;
 use model::{Policy, ServiceName, fleet::LEVEL_3, policy::DEFAULTS};
 
-use super::source::is_store_path;
+use super::source::{Source, SourceKind};
 use crate::{
     args::Push,
     commands::{Context, check_quorum},
@@ -17,13 +15,13 @@ use crate::{
 pub(crate) fn push_feature(
     args: &Push,
     services: &[ServiceName],
-    source: Option<&str>,
+    source: Option<&Source>,
     policy: Option<&Policy>,
 ) -> Option<&'static str> {
     first_used([
         (args.downtime, "--downtime"),
         (1 < services.len(), "a push to several services"),
-        (source.map(Path::new).is_some_and(has_manifest), "a release with a deployinator.toml"),
+        (source.is_some_and(has_manifest), "a release with a deployinator.toml"),
     ])
     .or_else(|| services.iter().any(ServiceName::is_system).then_some("a system release"))
     .or_else(|| policy_feature(policy?))
@@ -46,8 +44,9 @@ fn first_used<const N: usize>(features: [(bool, &'static str); N]) -> Option<&'s
 }
 
 /// Whether the release has a non-default manifest. An invalid one counts too, because only a new agent would refuse it.
-fn has_manifest(root: &Path) -> bool {
-    let nix_store = root.parent().filter(|_| is_store_path(root));
+fn has_manifest(source: &Source) -> bool {
+    let root = source.path();
+    let nix_store = root.parent().filter(|_| source.kind == SourceKind::StorePath);
     root.join(manifest::FILE).symlink_metadata().is_ok()
         && manifest::read(root, nix_store) != Ok(Manifest::default())
 }

@@ -17,40 +17,37 @@ use crate::failure::Failure;
 const SAVED: &str = "saved";
 
 /// An image, by the prefixes of skopeo.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ImageSource<'a> {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ImageSource {
     /// An image in the store of `docker` or `podman`.
-    Engine { program: &'static str, name: &'a str },
+    Engine { program: &'static str, name: String },
     /// The whole reference, with `docker://`.
-    Registry(&'a str),
+    Registry(String),
     /// An archive or a layout, and the name of an image in it.
-    Path(&'a str, Option<&'a str>),
+    Path(PathBuf, Option<String>),
 }
 
-impl<'a> ImageSource<'a> {
-    /// `None` for any other source, including an archive without a prefix, whose content decides.
-    pub(crate) fn parse(source: &'a str) -> Option<Self> {
-        let path = Path::new(source);
-        if path.exists() {
-            return (path.is_dir() && ociimage::is_layout(path)).then_some(Self::Path(source, None));
-        }
+impl ImageSource {
+    /// `None` for a source without one of the prefixes.
+    pub(super) fn parse(source: &str) -> Option<Self> {
         let (prefix, rest) = source.split_once(':')?;
         Some(match prefix {
-            "docker-daemon" => Self::Engine { program: "docker", name: rest },
-            "podman" | "containers-storage" => Self::Engine { program: "podman", name: rest },
-            "docker" if rest.starts_with("//") => Self::Registry(source),
-            "oci" | "oci-archive" | "docker-archive" => {
-                rest.split_once(':').map_or(Self::Path(rest, None), |(path, tag)| Self::Path(path, Some(tag)))
-            }
+            "docker-daemon" => Self::Engine { program: "docker", name: rest.into() },
+            "podman" | "containers-storage" => Self::Engine { program: "podman", name: rest.into() },
+            "docker" if rest.starts_with("//") => Self::Registry(source.into()),
+            "oci" | "oci-archive" | "docker-archive" => match rest.split_once(':') {
+                Some((path, tag)) => Self::Path(path.into(), Some(tag.into())),
+                None => Self::Path(rest.into(), None),
+            },
             _ => return None,
         })
     }
 
     /// Returns the archive or layout, which a tool may first have to write into `scratch`.
-    pub(crate) async fn save(self, platform: &Platform, scratch: &Path) -> Result<PathBuf, Failure> {
+    pub(crate) async fn save(&self, platform: &Platform, scratch: &Path) -> Result<PathBuf, Failure> {
         let saved = scratch.join(SAVED);
         match self {
-            Self::Path(path, _) => return Ok(path.into()),
+            Self::Path(path, _) => return Ok(path.clone()),
             Self::Engine { program, name } => {
                 let mut command = Command::new(program);
                 // Docker as a snap cannot write to the scratch directory itself.
@@ -124,11 +121,20 @@ mod tests {
     #[test]
     fn a_prefix_selects_the_source() {
         for (source, expected) in [
-            ("docker-daemon:shop:v2", Some(ImageSource::Engine { program: "docker", name: "shop:v2" })),
-            ("podman:shop", Some(ImageSource::Engine { program: "podman", name: "shop" })),
-            ("docker://example.com:5000/shop", Some(ImageSource::Registry("docker://example.com:5000/shop"))),
-            ("docker-archive:all.tar:shop:v2", Some(ImageSource::Path("all.tar", Some("shop:v2")))),
-            ("oci:out", Some(ImageSource::Path("out", None))),
+            (
+                "docker-daemon:shop:v2",
+                Some(ImageSource::Engine { program: "docker", name: "shop:v2".into() }),
+            ),
+            ("podman:shop", Some(ImageSource::Engine { program: "podman", name: "shop".into() })),
+            (
+                "docker://example.com:5000/shop",
+                Some(ImageSource::Registry("docker://example.com:5000/shop".into())),
+            ),
+            (
+                "docker-archive:all.tar:shop:v2",
+                Some(ImageSource::Path("all.tar".into(), Some("shop:v2".into()))),
+            ),
+            ("oci:out", Some(ImageSource::Path("out".into(), None))),
             ("shop:v2", None),
             ("s3://releases/shop.tar", None),
         ] {

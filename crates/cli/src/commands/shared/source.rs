@@ -1,8 +1,8 @@
-//! Resolves the source of a push to an absolute path or an archive URL. The agent's store decides whether a path is
-//! treated as a directory or as a Nix store path.
+//! Resolves and classifies the source of a push. For a path that is not uploaded, the agent's store decides whether it
+//! is a directory or a Nix store path.
 
 use std::{
-    fs,
+    fmt, fs,
     io::ErrorKind,
     path::{Path, PathBuf},
 };
@@ -16,11 +16,58 @@ use crate::failure::Failure;
 
 const MAX_SYMLINKS: usize = 40;
 
+/// The source argument of a push.
+#[derive(Debug)]
+pub(crate) struct Source {
+    /// An absolute path, an address or an image reference.
+    pub(crate) name: String,
+    pub(crate) kind: SourceKind,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum SourceKind {
+    Directory,
+    /// An archive or an executable. Only unpacking shows whether an archive holds an image.
+    File,
+    /// It need not exist on this machine.
+    StorePath,
+    Image(ImageSource),
+    /// An archive in a bucket or on a web server.
+    Url,
+}
+
+impl Source {
+    fn from_path(name: String) -> Self {
+        let path = Path::new(&name);
+        let is_directory = path.is_dir();
+        let kind = if is_directory && ociimage::is_layout(path) {
+            SourceKind::Image(ImageSource::Path(path.into(), None))
+        } else if is_store_path(path) {
+            SourceKind::StorePath
+        } else if is_directory {
+            SourceKind::Directory
+        } else {
+            SourceKind::File
+        };
+        Self { name, kind }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        Path::new(&self.name)
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
+
 /// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
-pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, Failure> {
+pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<Source, Failure> {
     if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
         let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
-        return Archive::read(&source).map(|_| source).map_err(|why| {
+        return Archive::read(&source).map(|_| Source { name: source, kind: SourceKind::Url }).map_err(|why| {
             let next = "pass the digest with --sha256 HEX, or use an archive that is named by its digest: \
                  `deployinator pack DIR`";
             Failure::new(Exit::Rejected, format!("push {address}: {why}"), Some(next))
@@ -31,23 +78,28 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, F
             format!("push {}: --sha256 is for an archive in a bucket or on a web server", argument.display());
         return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
-    if let Some(image) =
-        argument.to_str().filter(|text| !argument.exists() && ImageSource::parse(text).is_some())
+    if let Some(name) = argument.to_str()
+        && let Some(image) = ImageSource::parse(name)
+        && !argument.exists()
     {
-        return Ok(image.to_owned());
+        return Ok(Source { name: name.to_owned(), kind: SourceKind::Image(image) });
     }
     let failed = |why: String| {
         let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, a Nix store path, or an image such as docker-daemon:NAME or docker://REGISTRY/NAME";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
     if input::is_stdin(argument) {
-        return input::text(argument).and_then(|text| parse_stdin(&text)).map_err(|why| {
+        return input::text(argument).and_then(|text| parse_stdin(&text)).map(Source::from_path).map_err(|why| {
             let next = "pipe in a path, or the output of `nix build --json` for one package; an archive must be a file";
             Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
         });
     }
     let found = absolute(argument).map_err(failed)?;
-    found.into_os_string().into_string().map_err(|_| failed("the path is not valid UTF-8".into()))
+    found
+        .into_os_string()
+        .into_string()
+        .map(Source::from_path)
+        .map_err(|_| failed("the path is not valid UTF-8".into()))
 }
 
 /// Makes a path absolute and resolves symlinks, because agents do not share this process's working directory or
@@ -123,7 +175,7 @@ fn parse_nix_build(json: &str) -> Result<String, String> {
 /// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
 pub(crate) fn resolve_if_path(typed: String) -> String {
     let resolved = typed.contains('/').then(|| resolve(typed.as_ref(), None).ok());
-    resolved.flatten().unwrap_or(typed)
+    resolved.flatten().map_or(typed, |source| source.name)
 }
 
 #[cfg(test)]
@@ -142,7 +194,7 @@ mod tests {
         let further = folder.path().join("further");
         symlink("result", &further).unwrap();
         for argument in [Path::new(STORE_PATH), &link, &further] {
-            assert_eq!(resolve(argument, None).unwrap(), STORE_PATH, "{}", argument.display());
+            assert_eq!(resolve(argument, None).unwrap().name, STORE_PATH, "{}", argument.display());
         }
         let inside = format!("{STORE_PATH}/bin");
         assert!(absolute(Path::new(&inside)).is_err(), "what is inside is none, and is not here");
@@ -155,7 +207,7 @@ mod tests {
         fs::create_dir(&real).unwrap();
         let link = folder.path().join("current");
         symlink("release", &link).unwrap();
-        assert_eq!(resolve(&link, None).unwrap(), real.to_str().unwrap());
+        assert_eq!(resolve(&link, None).unwrap().name, real.to_str().unwrap());
         assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
         symlink("round", folder.path().join("round")).unwrap();
         assert!(absolute(&folder.path().join("round")).is_err(), "a link to itself ends");
@@ -166,9 +218,9 @@ mod tests {
         let digest = "0123456789abcdef".repeat(4);
         let resolve = |address: &str, sha256: Option<&str>| resolve(Path::new(address), sha256);
         let named = format!("s3://releases/web/dist-{digest}.tar.zst?region=eu-west-1");
-        assert_eq!(resolve(&named, None).unwrap(), named);
+        assert_eq!(resolve(&named, None).unwrap().name, named);
         let beside = resolve("https://example.com/web.tar.zst", Some(&digest)).unwrap();
-        assert_eq!(beside, format!("https://example.com/web.tar.zst#sha256={digest}"));
+        assert_eq!(beside.name, format!("https://example.com/web.tar.zst#sha256={digest}"));
         for (address, sha256, exit, words) in [
             ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
             ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),
@@ -178,6 +230,20 @@ mod tests {
             let failure = resolve(address, sha256).unwrap_err();
             assert!(failure.exit == exit && failure.text.contains(words), "{failure:?}");
         }
+    }
+
+    #[test]
+    fn sources_are_classified() {
+        let kind = |argument: &Path| resolve(argument, None).unwrap().kind;
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().canonicalize().unwrap();
+        assert_eq!(kind(&root), SourceKind::Directory);
+        fs::write(root.join("oci-layout"), "{}").unwrap();
+        assert_eq!(kind(&root), SourceKind::Image(ImageSource::Path(root.clone(), None)));
+        assert_eq!(kind(&root.join("oci-layout")), SourceKind::File);
+        assert_eq!(kind(Path::new(STORE_PATH)), SourceKind::StorePath);
+        assert_eq!(kind(format!("s3://releases/web-{}.tar.zst", "0".repeat(64)).as_ref()), SourceKind::Url);
+        assert!(matches!(kind(Path::new("podman:shop")), SourceKind::Image(_)));
     }
 
     #[test]

@@ -115,6 +115,7 @@ impl ServiceContext<'_> {
             service.policy = summary.policy.clone();
         }
         service.ahead.clone_from(&summary.ahead);
+        service.git_revs.clone_from(&summary.git_revs);
         // A channel's old content must not be pushed again: it may have failed, or been rolled back.
         service.channels.clone_from(&summary.channels);
         service.channels.values_mut().for_each(|channel| channel.at = self.writer.revision);

@@ -37,6 +37,9 @@ pub struct Summary {
     pub staged_secrets: Edits,
     pub channels: BTreeMap<String, ChannelState>,
     pub is_stopped: bool,
+    /// The git revisions of `completed` and `targets`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub git_revs: BTreeMap<ReleaseId, String>,
 }
 
 /// A summary as a host saves it.
@@ -74,11 +77,16 @@ impl Service {
             .migrations
             .iter()
             .filter(|(_, known)| known.undone && known.fleet != MigrationState::Succeeded);
+        let completed: Vec<Release> =
+            self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect();
+        let targets: Vec<Release> = open.filter_map(|rollout| rollout.target.clone()).collect();
+        let git_rev = |release: &Release| Some((release.id.clone(), self.git_rev(&release.id)?.to_owned()));
         Summary {
             incarnation,
             policy: self.policy.clone(),
-            completed: self.previous_in_use().into_iter().chain(self.last_completed()).cloned().collect(),
-            targets: open.filter_map(|rollout| rollout.target.clone()).collect(),
+            git_revs: completed.iter().chain(&targets).filter_map(git_rev).collect(),
+            completed,
+            targets,
             is_stalled: self.active().is_some_and(|active| active.paused.is_some() || active.is_halted()),
             floor: self.database.floor.clone(),
             contracted: self.database.contracted,

@@ -4,6 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::{
+    ReleaseId,
+    fleet::{LEVEL_5, Service, context::ServiceContext},
+};
+
+/// The number of digits in a SHA-1, Git's shortest full hash.
+const FULL_HASH_DIGITS: usize = 40;
+const SHORT_HASH_DIGITS: usize = 12;
+
 /// The origin of a release, as stated by the pusher. For display only. Fields that were not provided are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Provenance {
@@ -18,6 +27,21 @@ pub struct Provenance {
 }
 
 impl Provenance {
+    /// Follows the revision of a checkout with uncommitted changes, as in `git describe --dirty`.
+    pub const DIRTY: &str = "-dirty";
+
+    /// Abbreviates a full hash, and spells out [`Self::DIRTY`].
+    #[must_use]
+    pub fn describe_revision(git_rev: &str) -> String {
+        let (commit, changes) = match git_rev.strip_suffix(Self::DIRTY) {
+            Some(commit) => (commit, " with uncommitted changes"),
+            None => (git_rev, ""),
+        };
+        let is_hash = commit.len() >= FULL_HASH_DIGITS && commit.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let commit = if is_hash { &commit[..SHORT_HASH_DIGITS] } else { commit };
+        format!("{commit}{changes}")
+    }
+
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.git_rev.is_empty() && self.ci_run.is_empty() && self.author.is_empty()
@@ -33,6 +57,44 @@ impl fmt::Display for Provenance {
         let change = Some(change.join(" ")).filter(|change| !change.is_empty());
         let run = Some(self.ci_run.clone()).filter(|run| !run.is_empty());
         f.write_str(&change.into_iter().chain(run).collect::<Vec<_>>().join(", "))
+    }
+}
+
+impl Service {
+    /// The git revision that a release was built from, if a push has stated it.
+    #[must_use]
+    pub fn git_rev(&self, release: &ReleaseId) -> Option<&str> {
+        // Only the history has the pushes from before fleet level 5.
+        let in_history = || {
+            self.rollouts
+                .values()
+                .filter(|rollout| rollout.target.as_ref().is_some_and(|target| target.id == *release))
+                .map(|rollout| &rollout.provenance.git_rev)
+                .rfind(|git_rev| !git_rev.is_empty())
+        };
+        self.git_revs.get(release).or_else(in_history).map(String::as_str)
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Also applies to a push that deploys nothing, as after the user has committed the changes that are live.
+    pub(super) fn record_git_rev(&mut self, release: &ReleaseId, git_rev: &str) {
+        if self.level < LEVEL_5 || git_rev.is_empty() {
+            return;
+        }
+        let is_dirty = |git_rev: &str| git_rev.ends_with(Provenance::DIRTY);
+        let known = self.service.git_revs.get(release);
+        // The files are the same, so a clean commit still describes them exactly.
+        if known.is_some_and(|known| known == git_rev || (is_dirty(git_rev) && !is_dirty(known))) {
+            return;
+        }
+        let Service { git_revs, rollouts, completed, .. } = &mut *self.service;
+        git_revs.retain(|id, _| {
+            let targets = rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+            completed.iter().chain(targets).any(|kept| kept.id == *id)
+        });
+        git_revs.insert(release.clone(), git_rev.to_owned());
+        self.touch();
     }
 }
 

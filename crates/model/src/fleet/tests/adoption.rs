@@ -210,3 +210,11 @@ fn nothing_is_adopted_below_level_5() {
     older_voter.apply(Act::Enrol(enrolment(1, "new")));
     assert_eq!(lab.fleet, older_voter.fleet);
 }
+
+#[test]
+fn keeps_the_git_revision() {
+    let mut old = Lab::newest(1);
+    git_revs::push_from(&mut old, "a", "1a2b");
+    let new = adopted([(1, holdings(&old, 1))]);
+    assert_eq!(new.service().git_rev(&id("a")), Some("1a2b"));
+}

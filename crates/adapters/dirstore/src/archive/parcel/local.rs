@@ -22,7 +22,7 @@ use super::{
 use crate::{
     archive::{
         image::{self, ImageOptions},
-        unpack::unpack,
+        unpack::{Unpacked, unpack},
     },
     capabilities, content,
     error::StoreError,
@@ -37,6 +37,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub struct LocalRelease {
     name: String,
     contents: Contents<'static>,
+    revision: Option<String>,
 }
 
 impl LocalRelease {
@@ -64,7 +65,7 @@ impl LocalRelease {
         image: &ImageOptions,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
-        Self::new(file, root, unpack_file(file, target, root, image, &mut progress))
+        Self::from_unpacked(file, root, unpack_file(file, target, root, image, &mut progress))
     }
 
     /// Converts an image of the OCI layout in `folder` into the new directory `root`, which the caller must remove.
@@ -77,13 +78,32 @@ impl LocalRelease {
         image: &ImageOptions,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
-        Self::new(folder, root, image::convert_local(folder, image, root, &mut progress))
+        Self::from_unpacked(folder, root, image::convert_local(folder, image, root, &mut progress))
     }
 
     fn new(source: &Path, root: &Path, listing: Result<Listing, StoreError>) -> Result<Self, NotARelease> {
         let name = source.display().to_string();
         let listing = listing.map_err(|error| refusal("read", &name, error))?;
-        Ok(Self { name, contents: Contents { root: root.to_owned(), listing, originals: None } })
+        Ok(Self {
+            name,
+            contents: Contents { root: root.to_owned(), listing, originals: None },
+            revision: None,
+        })
+    }
+
+    fn from_unpacked(
+        source: &Path,
+        root: &Path,
+        unpacked: Result<Unpacked, StoreError>,
+    ) -> Result<Self, NotARelease> {
+        let revision = unpacked.as_ref().ok().and_then(|unpacked| unpacked.revision.clone());
+        Ok(Self { revision, ..Self::new(source, root, unpacked.map(|unpacked| unpacked.listing))? })
+    }
+
+    /// The commit in an image's label.
+    #[must_use]
+    pub fn revision(&self) -> Option<&str> {
+        self.revision.as_deref()
     }
 
     /// The entries whose permissions differ from `modes`, which [`ports::Parcels::modes`] has returned for this release.
@@ -141,7 +161,7 @@ fn unpack_file(
     to: &Path,
     image: &ImageOptions,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<Listing, StoreError> {
+) -> Result<Unpacked, StoreError> {
     capabilities::refuse(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
     let (file, before) = read::open(path)?;
     let (sender, receiver) = mpsc::channel(4);
@@ -157,7 +177,7 @@ fn unpack_file(
     if (after.len(), after.modified().ok()) != (length, before.modified().ok()) {
         return Err(StoreError::ChangedDuringRead(path.to_owned()));
     }
-    Ok(unpacked?.0)
+    unpacked
 }
 
 fn feed(

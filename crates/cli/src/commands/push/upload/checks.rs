@@ -1,21 +1,16 @@
 //! Checks a local release for mistakes, before anything is sent.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use api::{Client, Exit};
-use dirstore::Archive;
 use model::ServiceName;
 
 use crate::{
     args::Push,
     commands::shared::{
         folder::{Folder, IGNORE_FILE},
-        image_source::ImageSource,
         scratch::blocking,
-        source::is_store_path,
+        source::{Source, SourceKind},
     },
     failure::Failure,
     render,
@@ -24,15 +19,11 @@ use crate::{
 /// Checks the source. Returns it as a [`Folder`] if it is a directory outside the Nix store.
 pub(super) async fn before_upload(
     client: &Client,
-    source: &str,
+    source: &Source,
     args: &Push,
 ) -> Result<Option<Arc<Folder>>, Failure> {
-    let root = PathBuf::from(source);
-    if Archive::is_named(source)
-        || is_store_path(&root)
-        || !root.is_dir()
-        || ImageSource::parse(source).is_some()
-    {
+    let root = source.path().to_owned();
+    if source.kind != SourceKind::Directory {
         if !args.exclude.is_empty() {
             let text = format!("push {source}: --exclude is for a directory");
             return Err(Failure::new(
@@ -41,7 +32,7 @@ pub(super) async fn before_upload(
                 Some("leave the files out when you build the release"),
             ));
         }
-        if is_store_path(&root) && !args.services.names().iter().any(ServiceName::is_system) {
+        if source.kind == SourceKind::StorePath && !args.services.names().iter().any(ServiceName::is_system) {
             let cluster = cluster_name(client, &root).await;
             let mistakes = manifest::likely_mistakes(&root, root.parent(), cluster.as_deref());
             mistakes.iter().for_each(|mistake| render::warn(mistake));

@@ -10,7 +10,12 @@ use ociimage::{Config, Platform, Selection};
 use super::local::{Local, scratch_failure};
 use crate::{
     args::Push,
-    commands::shared::{application, fleet_level, image_source::ImageSource, scratch::Scratch},
+    commands::shared::{
+        application, fleet_level,
+        image_source::ImageSource,
+        scratch::Scratch,
+        source::{Source, SourceKind},
+    },
     failure::Failure,
     render,
 };
@@ -18,22 +23,26 @@ use crate::{
 /// Opens an image, or a service's archive or executable.
 pub(in crate::commands::push) async fn open(
     client: &Client,
-    source: &str,
+    source: &Source,
     args: &Push,
 ) -> Result<Local, Failure> {
     // Only an image needs the status, so its error can wait.
-    let (status, named) = (client.status(None).await, ImageSource::parse(source));
+    let status = client.status(None).await;
     let of_agent = || status.as_ref().ok()?.platform.parse().ok();
     let platform = args.platform.clone().or_else(of_agent).unwrap_or_else(Platform::own);
-    let tag = if let Some(ImageSource::Path(_, tag)) = named { tag.map(str::to_owned) } else { None };
+    let tag =
+        if let SourceKind::Image(ImageSource::Path(_, tag)) = &source.kind { tag.clone() } else { None };
     let manifest = args.manifest.as_deref().map(read_manifest).transpose()?;
     let scratch = Scratch::new().map_err(scratch_failure)?;
-    let path = named.unwrap_or(ImageSource::Path(source, None)).save(&platform, scratch.path()).await?;
+    let path = match &source.kind {
+        SourceKind::Image(image) => image.save(&platform, scratch.path()).await?,
+        _ => source.path().to_owned(),
+    };
     if !path.exists() {
         return Err(Failure::new(Exit::Rejected, format!("push {source}: no such file or directory"), None));
     }
     let options = ImageOptions { selection: Selection { tag, platform: platform.clone() }, manifest };
-    let local = Local::unpack(source, path, ports::store::Target::Service, options, scratch).await?;
+    let local = Local::unpack(&source.name, path, ports::store::Target::Service, options, scratch).await?;
     let Some(root) = local.unpacked().filter(|_| local.id.is_image()) else {
         return refuse_image_flags(source, args).map(|()| local);
     };
@@ -83,7 +92,7 @@ pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceNa
 }
 
 /// For a source that is not a local image.
-pub(super) fn refuse_image_flags(source: &str, args: &Push) -> Result<(), Failure> {
+pub(super) fn refuse_image_flags(source: &Source, args: &Push) -> Result<(), Failure> {
     let flag = args.manifest.as_ref().map(|_| "--manifest").or(args.platform.as_ref().map(|_| "--platform"));
     let Some(flag) = flag else { return Ok(()) };
     let text = format!("push {source}: {flag} is for a container image on this machine");

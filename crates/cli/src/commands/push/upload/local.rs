@@ -22,7 +22,6 @@ use crate::{
     commands::shared::{
         folder::{self, Folder, HOW_TO_EXCLUDE},
         scratch::{Scratch, blocking},
-        source::is_store_path,
     },
     failure::Failure,
     render::{self, ProgressMeter},
@@ -61,24 +60,19 @@ impl Local {
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: None })
     }
 
-    /// Opens a store path, an archive or an executable.
-    pub(in crate::commands::push) async fn open(
-        source: &str,
-        target: Target,
-        nix_key: Option<&Path>,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn from_store_path(path: &str, nix_key: Option<&Path>) -> Result<Self, Failure> {
         let scratch = Scratch::new().map_err(scratch_failure)?;
-        if is_store_path(Path::new(source)) {
-            let closure = LocalClosure::open(source, nix_key, scratch.path()).await.map_err(|fault| {
-                let next = "build the path on this machine, and pass a key from `nix-store --generate-binary-cache-key`";
-                Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
-            })?;
-            return Ok(Self {
-                id: closure.id(),
-                kind: Kind::Closure(closure.into()),
-                scratch: Some(scratch),
-            });
-        }
+        let closure = LocalClosure::open(path, nix_key, scratch.path()).await.map_err(|fault| {
+            let next =
+                "build the path on this machine, and pass a key from `nix-store --generate-binary-cache-key`";
+            Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
+        })?;
+        Ok(Self { id: closure.id(), kind: Kind::Closure(closure.into()), scratch: Some(scratch) })
+    }
+
+    /// Opens an archive or an executable.
+    pub(super) async fn open(source: &str, target: Target) -> Result<Self, Failure> {
+        let scratch = Scratch::new().map_err(scratch_failure)?;
         Self::unpack(source, source.into(), target, ImageOptions::default(), scratch).await
     }
 
@@ -106,6 +100,11 @@ impl Local {
 
     pub(in crate::commands::push) fn packed(id: ReleaseId, parcel: File) -> Self {
         Self { id, kind: Kind::Packed(parcel), scratch: None }
+    }
+
+    /// The commit in an image's label.
+    pub(in crate::commands::push) fn revision(&self) -> Option<&str> {
+        if let Kind::Files(release) = &self.kind { release.revision() } else { None }
     }
 
     pub(super) fn is_packed(&self) -> bool {

@@ -6,10 +6,9 @@ pub(super) mod image;
 mod local;
 mod send;
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use api::{Client, Exit, v1};
-use dirstore::Archive;
 use model::{ReleaseId, ServiceName};
 use ports::store::Target;
 
@@ -17,7 +16,11 @@ pub(super) use self::local::{Local, scratch_failure};
 use self::send::SendError;
 use crate::{
     args::Push,
-    commands::shared::{folder::Folder, image_source::ImageSource, scratch::blocking, source::is_store_path},
+    commands::shared::{
+        folder::Folder,
+        scratch::blocking,
+        source::{Source, SourceKind, is_store_path},
+    },
     failure::Failure,
     render,
 };
@@ -59,26 +62,28 @@ pub(super) struct Upload {
 pub(super) async fn deliver(
     client: &Client,
     services: &[ServiceName],
-    source: &str,
+    source: &Source,
     opened: Option<Local>,
     args: &Push,
 ) -> Result<Delivery, Failure> {
-    let is_closure = is_store_path(Path::new(source));
-    if args.nix_key.is_some() && !is_closure {
+    let is_closure = source.kind == SourceKind::StorePath;
+    // The flag is also accepted for an image in the Nix store.
+    if args.nix_key.is_some() && !is_store_path(source.path()) {
         let text = format!("push {source}: --nix-key is for a Nix store path");
         return Err(Failure::new(Exit::Usage, text, Some("omit it")));
     }
-    let (is_image, is_service) = (ImageSource::parse(source).is_some(), !services[0].is_system());
+    let is_image = matches!(source.kind, SourceKind::Image(_));
+    let is_service = !services[0].is_system();
     if is_image && (args.no_upload || !is_service) {
         let text = format!("push {source}: a container image can only be uploaded, and only for a service");
         return Err(Failure::new(Exit::Usage, text, Some("push it to a service, without --no-upload")));
     }
-    let may_be_image = is_image || (is_service && !is_closure && Path::new(source).is_file());
+    let may_be_image = is_image || (is_service && source.kind == SourceKind::File);
     if !may_be_image {
         image::refuse_image_flags(source, args)?;
     }
     let folder = checks::before_upload(client, source, args).await?;
-    if args.no_upload || Archive::is_named(source) {
+    if args.no_upload || source.kind == SourceKind::Url {
         return Ok(Delivery::InPlace);
     }
     // The hosts' copy of the directory would have the files that the user has left out.
@@ -87,23 +92,24 @@ pub(super) async fn deliver(
         (Some(local), _) => Ok(local),
         (None, Some(folder)) => {
             let read = Local::from_folder(folder.clone(), Target::of(&services[0])).await;
-            read.map_err(|failure| checks::advise_image(source, failure))
+            read.map_err(|failure| checks::advise_image(&source.name, failure))
         }
         (None, None) if may_be_image => image::open(client, source, args).await,
-        (None, None) => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
+        (None, None) if is_closure => Local::from_store_path(&source.name, args.nix_key.as_deref()).await,
+        (None, None) => Local::open(&source.name, Target::of(&services[0])).await,
     };
     let local = match local {
         Ok(local) => Arc::new(local),
         Err(failure) if args.nix_key.is_some() || has_rules || is_image => return Err(failure),
         // A store path need not exist on this machine.
         Err(failure) if is_closure => {
-            let local = source.rsplit('/').next().and_then(|name| name.parse().ok());
+            let local = source.name.rsplit('/').next().and_then(|name| name.parse().ok());
             return Ok(Delivery::NotUploaded { why: failure.text, local });
         }
         Err(failure) => {
             let request = v1::PlanUploadRequest {
                 service: services[0].to_string(),
-                source: source.into(),
+                source: source.name.clone(),
                 ..Default::default()
             };
             return if client.plan_upload(&request).await?.in_place {
@@ -113,6 +119,8 @@ pub(super) async fn deliver(
             };
         }
     };
+    let root = local.unpacked().unwrap_or_else(|| source.path().to_owned());
+    super::admission::check_local(client, services, &root, args).await?;
     if let Some(root) = local.unpacked() {
         let unpacked = blocking(move || Folder::unpacked(&root)).await;
         unpacked.check_commands(&format!("push {source}"))?;
@@ -124,10 +132,10 @@ pub(super) async fn deliver(
     }
     let mut uploads = Vec::new();
     for service in services {
-        let mut upload = Upload::new(client, service, source.into(), local.clone(), args);
+        let mut upload = Upload::new(client, service, source.name.clone(), local.clone(), args);
         if service.is_system() {
             for (path, name) in local.members()? {
-                let member = Local::open(&path, Target::System, args.nix_key.as_deref()).await?;
+                let member = Local::from_store_path(&path, args.nix_key.as_deref()).await?;
                 upload.members.push((name, Upload::new(client, service, path, member.into(), args)));
             }
         }
@@ -209,6 +217,12 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
 }
 
 impl Delivery {
+    /// The release, if it is a container image from this machine.
+    pub(super) fn image(&self) -> Option<&Local> {
+        let Self::Uploaded(uploads) = self else { return None };
+        uploads.first().map(|upload| &*upload.local).filter(|local| local.id.is_image())
+    }
+
     pub(super) fn uploads(&mut self) -> &mut [Upload] {
         if let Self::Uploaded(uploads) = self { uploads } else { &mut [] }
     }

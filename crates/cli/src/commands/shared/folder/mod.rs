@@ -75,6 +75,11 @@ impl Folder {
         &self.root
     }
 
+    /// The included files and links, by their relative paths.
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&PathBuf, &Metadata)> {
+        self.entries.iter().filter(|(_, found)| !found.is_dir())
+    }
+
     /// Whether there are exclusions. Even if they match nothing here, they may match in the hosts' copy of the directory.
     pub(crate) fn has_rules(&self) -> bool {
         !self.exclusions.is_empty()

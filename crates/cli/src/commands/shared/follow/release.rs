@@ -82,7 +82,8 @@ fn search<'a>(
     };
     let mut ids: Vec<&String> =
         requested.clone().filter(is_labelled).flat_map(|it| &it.target).map(|it| &it.id).collect();
-    // A commit that does not change the release gets no rollout, so only the channel has its name.
+    // A commit that does not change the release gets no rollout, so only the status and the channel have its name.
+    ids.extend(now.completed.iter().filter(|_| is_same_revision(now.git_rev(), typed)).map(|it| &it.id));
     let naming = now.channel.as_ref().filter(|channel| names(channel, typed));
     ids.extend(naming.and_then(|channel| channel.release.as_ref()));
     let known =

@@ -1,0 +1,153 @@
+//! Has the hosts of a service check a release before it is pushed, so that every agent gives the same answer.
+//!
+//! A host that is not asked, is too old for the call or does not answer reports its obstacle during staging.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use api::{Push, refusal, v1};
+use futures_util::future::join_all;
+use host::checks::definition;
+use model::{Release, ServiceName, secrets::list};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::{answers::service_name, dispatch::Dispatcher, dropped_folders};
+use crate::{
+    cluster::link::{Link, VERSION},
+    context::Context,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A push must not open a connection to every host of a large fleet.
+const MAX_HOSTS: usize = 32;
+
+/// The answers for one service, by host.
+type Answers = BTreeMap<String, v1::CheckDefinitionResponse>;
+
+#[derive(Default)]
+pub(super) struct Warnings {
+    /// Persistent data that the release would leave behind.
+    pub(super) data: Vec<String>,
+    /// Settings of hosts that change the meaning of the release's.
+    settings: Vec<String>,
+}
+
+impl Warnings {
+    pub(super) fn all(&self) -> Vec<String> {
+        self.data.iter().chain(&self.settings).cloned().collect()
+    }
+}
+
+impl Dispatcher {
+    /// Refuses a release whose definition a host cannot run.
+    pub(super) async fn check_on_hosts(&self, push: &Push, release: &Release) -> Result<Warnings, Status> {
+        let services = push.services().filter(|service| !service.is_system());
+        let checks: Vec<_> =
+            services.map(|service| self.check_service_on_hosts(push, service, release)).collect();
+        let mut all = Warnings::default();
+        for warnings in join_all(checks).await {
+            let warnings = warnings?;
+            all.data.extend(warnings.data);
+            all.settings.extend(warnings.settings);
+        }
+        Ok(all)
+    }
+
+    async fn check_service_on_hosts(
+        &self,
+        push: &Push,
+        service: &ServiceName,
+        release: &Release,
+    ) -> Result<Warnings, Status> {
+        let membership = self.membership()?;
+        let link = &membership.link;
+        // Without a status there is no leader, and the push fails too.
+        let fleet = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
+        let Some(status) = fleet.services.into_iter().next() else { return Ok(Warnings::default()) };
+        let request = v1::CheckDefinitionRequest {
+            version: VERSION,
+            cluster: link.cluster().to_string(),
+            service: service.to_string(),
+            release: Some(release.clone().into()),
+            beside: push.policy.as_ref().map(|policy| policy.beside),
+        };
+        let calls: Vec<_> = status
+            .hosts
+            .iter()
+            .filter(|host| host.excluded.is_none() && host.parked.is_none())
+            // Waiting for lost hosts would delay the push, or the news that there is no quorum.
+            .filter(|host| host.host == link.host().as_str() || (!fleet.stale && host.silent_ms.is_none()))
+            .take(MAX_HOSTS)
+            .map(|host| ask(self.context(), link, host, request.clone()))
+            .collect();
+        let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
+        refuse_obstacles(service, &answers)?;
+        let data = dropped_folders::of_service(link, service, status, release).await;
+        Ok(Warnings { data, settings: merge_warnings(&answers) })
+    }
+}
+
+async fn ask(
+    context: &Context,
+    link: &Link,
+    host: &v1::HostStatus,
+    request: v1::CheckDefinitionRequest,
+) -> Option<(String, v1::CheckDefinitionResponse)> {
+    let answer = if host.host == link.host().as_str() {
+        of_this_host(context, request).await.ok()?
+    } else {
+        let mut client = link.client(host.address.parse().ok()?);
+        timeout(TIMEOUT, client.check_definition(request)).await.ok()?.ok()?.into_inner()
+    };
+    Some((host.host.clone(), answer))
+}
+
+fn refuse_obstacles(service: &ServiceName, answers: &Answers) -> Result<(), Status> {
+    let first = answers.iter().find_map(|(host, answer)| Some((host, answer.obstacle.as_ref()?)));
+    let Some((host, why)) = first else { return Ok(()) };
+    let others_can = answers.values().any(|answer| answer.obstacle.is_none());
+    let next = others_can.then(|| {
+        format!(
+            "fix that, and push again. To deploy without {host}: \
+             `deployinator hosts exclude {host} --service {service} --reason WHY`"
+        )
+    });
+    Err(refusal::rejected(format!("{host} cannot run this release: {why}"), next.as_deref()))
+}
+
+/// Gives each warning once, however many hosts have it.
+fn merge_warnings(answers: &Answers) -> Vec<String> {
+    let mut hosts: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (host, answer) in answers {
+        for text in &answer.warnings {
+            hosts.entry(text).or_default().push(host);
+        }
+    }
+    let describe = |(text, hosts): (&str, Vec<&str>)| match &hosts[1..] {
+        [] => format!("{} {text}", hosts[0]),
+        others => format!("{} {text}. The same applies to {}", hosts[0], list(others)),
+    };
+    hosts.into_iter().map(describe).collect()
+}
+
+/// This host's answer.
+pub(crate) async fn of_this_host(
+    context: &Context,
+    request: v1::CheckDefinitionRequest,
+) -> Result<v1::CheckDefinitionResponse, Status> {
+    let name = service_name(&request.service)?;
+    let release = Release::try_from(request.release.unwrap_or_default())?;
+    let settings = context.configuration.on_disk().0.settings.clone();
+    let folder = context.configuration.path().to_owned();
+    let check = move || {
+        let obstacle = definition::https_port_obstacle(&folder, &settings, &name, &release)
+            .or_else(|| definition::obstacle(&settings, &name, &release, request.beside));
+        let mut warnings = Vec::new();
+        if let Some(own) = settings.services.get(&name) {
+            warnings.extend(definition::override_warning(own, &name, &release));
+            warnings.extend(definition::limits_warning(own, &name, &release));
+        }
+        v1::CheckDefinitionResponse { obstacle, warnings }
+    };
+    tokio::task::spawn_blocking(check).await.map_err(|error| Status::internal(error.to_string()))
+}

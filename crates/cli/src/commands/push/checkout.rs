@@ -1,0 +1,100 @@
+//! Finds the commit of a directory or file in a Git checkout. In doubt it finds none, and it never fails a push.
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::{
+    collections::BTreeMap,
+    env,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::{Duration, SystemTime},
+};
+
+use model::fleet::Provenance;
+use tokio::{process::Command, time::timeout};
+
+use crate::commands::shared::{
+    folder::Folder,
+    scratch::blocking,
+    source::{Source, SourceKind},
+};
+
+const GIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The commit that the source was built from. `exclude` are the patterns of `--exclude`.
+pub(super) async fn revision(source: &Source, exclude: &[String]) -> Option<String> {
+    let folder = match source.kind {
+        SourceKind::Directory => source.path(),
+        SourceKind::File => source.path().parent()?,
+        SourceKind::StorePath | SourceKind::Image(_) | SourceKind::Url => return None,
+    };
+    let root = PathBuf::from(git(folder, &["rev-parse", "--show-toplevel"]).await?);
+    let head = git(&root, &["rev-parse", "--verify", "HEAD"]).await?;
+    let shipped = shipped_files(source, exclude).await?;
+    let tracked = list_files(&root, &["ls-files", "-z"]).await?;
+    let untracked = list_files(&root, &["ls-files", "-z", "--others", "--exclude-standard"]).await?;
+    // An untracked repository is listed as one directory.
+    let is_shipped =
+        |path: &PathBuf| shipped.range(path.clone()..).next().is_some_and(|(file, _)| file.starts_with(path));
+    let ships_untracked = untracked.iter().any(is_shipped);
+    // A build folder may have a tracked placeholder, such as `.gitkeep`.
+    let is_visible =
+        |path: &&PathBuf| !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".");
+    let has_new_files = if tracked.iter().filter(is_visible).any(is_shipped) {
+        ships_untracked
+    } else {
+        // Only ignored files count as build output, and a repository of dotfiles ignores whole projects.
+        let is_home = env::home_dir().and_then(|home| home.canonicalize().ok()).as_ref() == Some(&root);
+        let built = *shipped.values().max()?;
+        let is_outdated = tracked.iter().filter_map(|path| modified(path)).any(|edited| edited > built);
+        if ships_untracked || is_home || is_outdated {
+            return None;
+        }
+        // The build may have used any file of the checkout.
+        !untracked.is_empty()
+    };
+    let changes = git(&root, &["status", "--porcelain", "--untracked-files=no"]).await?;
+    Some(if has_new_files || !changes.is_empty() { head + Provenance::DIRTY } else { head })
+}
+
+/// Whether `folder` is in a checkout that does not have this commit.
+pub(super) async fn lacks(folder: &Path, revision: &str) -> bool {
+    let commit = format!("{revision}^{{commit}}");
+    git(folder, &["rev-parse", "--git-dir"]).await.is_some()
+        && git(folder, &["cat-file", "-e", "--", &commit]).await.is_none()
+}
+
+/// The absolute paths of the release's files, with their modification times.
+async fn shipped_files(source: &Source, exclude: &[String]) -> Option<BTreeMap<PathBuf, SystemTime>> {
+    let root = source.path().to_owned();
+    if source.kind == SourceKind::File {
+        return Some([(root, modified(source.path())?)].into());
+    }
+    let exclude = exclude.to_vec();
+    let folder = blocking(move || Folder::open(&root, &exclude)).await.ok()?;
+    folder.files().map(|(path, found)| Some((folder.root().join(path), found.modified().ok()?))).collect()
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.symlink_metadata().ok()?.modified().ok()
+}
+
+async fn list_files(root: &Path, arguments: &[&str]) -> Option<Vec<PathBuf>> {
+    Some(git(root, arguments).await?.split_terminator('\0').map(|path| root.join(path)).collect())
+}
+
+/// The output of a Git command, if it succeeds.
+async fn git(folder: &Path, arguments: &[&str]) -> Option<String> {
+    // On macOS, calling a Git that is not installed opens a dialog.
+    folder.canonicalize().ok()?.ancestors().find(|parent| parent.join(".git").exists())?;
+    let mut command = Command::new("git");
+    command.args(["--no-optional-locks", "-c", "core.fsmonitor="]).args(arguments).current_dir(folder);
+    // In a Git hook, these name the hook's repository.
+    for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"] {
+        command.env_remove(name);
+    }
+    let output =
+        timeout(GIT_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned())
+}

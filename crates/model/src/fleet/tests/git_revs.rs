@@ -1,0 +1,42 @@
+//! The git revision of a release.
+
+use super::*;
+
+pub(super) fn push_from(lab: &mut Lab, name: &str, git_rev: &str) -> Reply {
+    let provenance = Provenance { git_rev: git_rev.into(), ..Provenance::default() };
+    lab.ask(Request::Push {
+        release: release(name),
+        policy: None,
+        provenance,
+        options: PushOptions::default(),
+    })
+}
+
+#[test]
+fn a_clean_commit_replaces_a_dirty_one() {
+    let mut lab = Lab::newest(1);
+    for (pushed, expected) in [("1-dirty", "1-dirty"), ("2", "2"), ("2-dirty", "2"), ("", "2"), ("3", "3")] {
+        assert!(matches!(push_from(&mut lab, "a", pushed), Reply::Joined(_)));
+        assert_eq!(lab.service().git_rev(&id("a")), Some(expected));
+    }
+}
+
+#[test]
+fn only_completed_revisions_outlast_the_history() {
+    let mut lab = Lab::newest(1);
+    push_from(&mut lab, "a", "live");
+    for number in 0..ROLLOUTS_KEPT + 5 {
+        assert!(matches!(push_from(&mut lab, &format!("b{number}"), "other"), Reply::Accepted(_)));
+    }
+    assert_eq!(lab.service().git_rev(&id("a")), Some("live"));
+    assert_eq!(lab.service().git_rev(&id("b1")), None);
+}
+
+#[test]
+fn an_older_fleet_uses_its_history() {
+    let mut lab = Lab::serving(1);
+    push_from(&mut lab, "b", "1a2b");
+    assert!(lab.service().git_revs.is_empty());
+    assert_eq!(lab.service().git_rev(&id("b")), Some("1a2b"));
+    assert_eq!(lab.service().git_rev(&id("a")), None);
+}
