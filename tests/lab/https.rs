@@ -154,7 +154,11 @@ impl Drop for Internet {
 /// Sets the DNS records of [`DOMAIN`] to the hosts with these indexes.
 pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
     let mut records = format!("127.0.0.1 localhost\n{} {ASTRAY}\n", net::US);
-    records.extend(hosts.iter().map(|host| format!("{} {DOMAIN} www.{DOMAIN}\n", user.hosts[*host].address)));
+    records.extend(
+        hosts
+            .iter()
+            .map(|host| format!("{} {DOMAIN} www.{DOMAIN} blog.example.com\n", user.hosts[*host].address)),
+    );
     fs::write(user.home.join("hosts"), records).context("write the DNS records")
 }
 

@@ -201,3 +201,28 @@ async fn a_quiet_command_is_not_followed_after_its_reader_has_left() -> Result<(
     assert_eq!(timeout(PATIENCE, attached.wait()).await??.code(), Some(0));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn small_pieces_of_input_wait_for_a_busy_command() -> Result<()> {
+    const BACKLOG: usize = 400_000;
+    const PIECES: usize = 5000;
+
+    let (stage, _) = Stage::serving(1).await?;
+    let sent = stage.dir().join("sent");
+    let script = format!("echo started; until [ -e {sent:?} ]; do sleep 0.1; done; wc -c");
+    let mut child = shell(&stage, &[], &script).spawn()?;
+    first_line(&mut child).await?;
+    let mut input = child.stdin.take().context("its input")?;
+    input.write_all(&vec![0; BACKLOG]).await?;
+    for _ in 0..PIECES {
+        input.write_all(b"x").await?;
+        // The pause gives each byte a frame of its own.
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    drop(input);
+    fs::write(&sent, "")?;
+    let output = timeout(PATIENCE, child.wait_with_output()).await??;
+    assert_eq!(str::from_utf8(&output.stdout)?.trim(), (BACKLOG + PIECES).to_string(), "{output:?}");
+    Ok(())
+}

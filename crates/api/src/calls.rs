@@ -130,6 +130,7 @@ table! {
     Start                  Operator  Leader         Idempotent  false   5
     AdmitHost              Operator  Leader         Idempotent  false   5
     RemoveHost             Operator  Leader         Idempotent  true    5
+    RemoveService          Admin     Leader         Idempotent  false   5
     ClusterBootstrap       Admin     Receiver       Idempotent  true    5
     ClusterBackup          Admin     LeaderOrStale  ReadOnly    false   60
     ClusterRecover         Admin     Receiver       Never       true    60
@@ -205,6 +206,7 @@ macro_rules! operations {
             start ServiceRequest Start,
             admit_host HostRequest AdmitHost,
             remove_host RemoveHostRequest RemoveHost,
+            remove_service RemoveServiceRequest RemoveService,
             require_tls RequireTlsRequest RequireTls,
             raise_level RaiseLevelRequest RaiseLevel,
             add_ban BanRequest AddBan,

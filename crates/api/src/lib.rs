@@ -64,6 +64,12 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// The maximum message size in either direction. It fits the status of a large fleet, including failure output.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
+/// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB, limits the memory.
+///
+/// It is large, so that an unread stream neither blocks the others nor breaks the connection. The `h2` crate charges
+/// each unread frame the bytes that it lacks to 256, and disconnects when the sum exceeds half of this window. So
+/// this must be 512 times a stream's window.
+pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// An HTTP/2 ping timeout that never expires in practice. It cannot be turned off while pings are on.
 pub const NO_PING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
 

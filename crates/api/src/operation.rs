@@ -2,7 +2,7 @@
 
 use model::{
     HostId, RolloutId,
-    fleet::{Act, Ban, Evidence, Lock, Operator, Request},
+    fleet::{Act, Ban, Evidence, Lock, Operator, RemovalRequest, Request},
     signature::Signature,
 };
 use tonic::{Response, Status};
@@ -104,6 +104,7 @@ impl Operation {
             Self::AdmitHost(it) => (&it.service, format!("admit {} to {}", it.host, it.service)),
             Self::Contract(it) => (&it.service, format!("run bin/contract of {}", it.service)),
             Self::SetSchema(it) => (&it.service, format!("set the schema version of {}", it.service)),
+            Self::RemoveService(it) => (&it.service, format!("remove {}", it.service)),
             Self::Stop(it) => (&it.service, format!("stop {}", it.service)),
             Self::Start(it) => (&it.service, format!("start {}", it.service)),
             Self::DrainServices(it) => return (None, format!("drain {}", it.host)),
@@ -147,6 +148,7 @@ impl TryFrom<Operation> for Act {
             Operation::Stop(it) => ask(&it.service, it.by, Request::Stop),
             Operation::Start(it) => ask(&it.service, it.by, Request::Start),
             Operation::DrainServices(it) => drain_services(it),
+            Operation::RemoveService(it) => remove_service(it),
             Operation::Sign(it) => sign(it),
             Operation::GrantSecrets(it) => it.try_into(),
             Operation::SetPolicy(it) => {
@@ -198,6 +200,11 @@ fn ask_as(service: &str, by: Operator, request: Request) -> Result<Act, Invalid>
 
 fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Act, Invalid> {
     ask(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
+}
+
+fn remove_service(wire: v1::RemoveServiceRequest) -> Result<Act, Invalid> {
+    let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
+    ask(&wire.service, wire.by, Request::Remove(RemovalRequest { hosts, deletes_data: wire.delete_data }))
 }
 
 fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Act, Invalid> {

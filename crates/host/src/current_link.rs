@@ -13,6 +13,8 @@ use model::{ServiceName, host::Ledger};
 
 use crate::driver::World;
 
+pub(crate) const FOLDER: &str = "current";
+
 /// Makes the link match the ledger and the schema floor. A failure must not stop the service, and is retried at the next ledger write.
 pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
     let (directories, assigned) = (&world.site.directories, world.site.assignments.borrow().clone());
@@ -20,7 +22,7 @@ pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
     let Some(is_linked) = ledger.serving.as_ref().map_or(Some(false), meets_floor) else { return };
     let release = ledger.serving.as_ref().filter(|_| is_linked);
     let target = release.map(|release| world.root_of(release));
-    if let Err(error) = set(&directories.state.join("current"), service, target.as_deref()) {
+    if let Err(error) = set(&directories.state.join(FOLDER), service, target.as_deref()) {
         tracing::warn!(%service, %error, "cannot update the link to the current release");
     }
 }

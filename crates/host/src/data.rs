@@ -21,7 +21,7 @@ const RESERVED: &str = ".deployinator-";
 const KEPT: &str = ".deployinator-writable";
 /// A tree with more folders than this counts as data, without a further search for files.
 const MAX_EMPTY_FOLDERS: usize = 1000;
-const MAX_LINKS: usize = 40;
+pub(crate) const MAX_LINKS: usize = 40;
 
 /// One service's persistent folders on this host. Methods take the list `names` of a release.
 pub struct Data<'a> {
@@ -233,7 +233,7 @@ fn is_alias(one: &Path, other: &Path) -> bool {
     completes(one, other) || completes(other, one)
 }
 
-fn has_data(root: &Path) -> bool {
+pub(crate) fn has_data(root: &Path) -> bool {
     has_file(root, |_| true)
 }
 

@@ -19,6 +19,7 @@ pub mod masking;
 mod metadata_firewall;
 pub mod orphans;
 pub mod own_program;
+pub mod removal;
 pub mod rescue;
 pub mod responder;
 pub mod runs;

@@ -1,4 +1,4 @@
-//! Finds the processes of services that were removed from the configuration.
+//! Finds the processes and files of services that were removed from the configuration.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use config::Settings;
 const MAX_DEPTH: usize = 4;
 
 /// The names and directories of services that are not in the configuration.
-fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
+pub fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
     let entries = fs::read_dir(settings.agent.state_dir.join("services")).into_iter().flatten().flatten();
     let named = entries.filter_map(|entry| Some((entry.file_name().into_string().ok()?, entry.path())));
     named.filter(|(name, _)| !settings.services.keys().any(|known| known.as_str() == name))
@@ -19,29 +19,47 @@ fn removed(settings: &Settings) -> impl Iterator<Item = (String, PathBuf)> {
 
 /// Frees the check ports of removed services. One that still runs keeps its responder, and so its place in the balancer.
 pub fn retire_responders(settings: &Settings) {
-    for (_, dir) in removed(settings).filter(|(_, dir)| running(dir, MAX_DEPTH).is_none()) {
+    for (_, dir) in removed(settings).filter(|(_, dir)| running(dir).is_none()) {
         crate::responder::retire(&dir);
     }
 }
 
-/// One message for each removed service that still runs, with the fix.
+/// One message for each removed service, with the command that deletes it.
 pub fn notices(settings: &Settings) -> Vec<String> {
     let notice = |(name, dir): (String, PathBuf)| {
-        let pid = running(&dir, MAX_DEPTH)?;
-        Some(format!(
-            "still runs service {name} (pid {pid}), which is not in its configuration: add it again and reload, then run \
-             `deployinator stop {name} --reason WHY` or drain the host before you remove it"
-        ))
+        let remove = format!("`deployinator remove {name} --host {}`", settings.agent.host);
+        match running(&dir) {
+            Some(pid) => format!(
+                "still runs service {name} (pid {pid}), which is not in its configuration. To keep or drain it, add it \
+                 again and reload. To stop it at once and delete it: {remove}"
+            ),
+            None => format!(
+                "has files of service {name}, which is not in its configuration. To delete them: {remove}"
+            ),
+        }
     };
-    let mut notices: Vec<String> = removed(settings).filter_map(notice).collect();
+    let mut notices: Vec<String> = removed(settings).map(notice).collect();
     notices.sort();
     notices
 }
 
-fn running(dir: &Path, depth: usize) -> Option<u32> {
-    supervisor::running_service(dir).or_else(|| {
-        let below = fs::read_dir(dir).ok().filter(|_| 0 < depth)?.flatten();
-        let mut below = below.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        below.find_map(|entry| running(&entry.path(), depth - 1))
-    })
+pub(crate) fn running(dir: &Path) -> Option<u32> {
+    keepers(dir).iter().find_map(|keeper| supervisor::running_service(keeper))
+}
+
+/// The directories of all keepers of the service in `dir`.
+pub(crate) fn keepers(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut pending = vec![(dir.to_owned(), 0)];
+    while let Some((dir, depth)) = pending.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if entry.file_name() == supervisor::RECORD_FILE {
+                found.push(dir.clone());
+            } else if is_folder && depth < MAX_DEPTH && entry.file_name() != crate::runs::FOLDER {
+                pending.push((entry.path(), depth + 1));
+            }
+        }
+    }
+    found
 }

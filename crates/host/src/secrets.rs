@@ -197,7 +197,7 @@ impl Reader {
     }
 }
 
-fn file_of(state: &Path, service: &ServiceName) -> PathBuf {
+pub(crate) fn file_of(state: &Path, service: &ServiceName) -> PathBuf {
     runtime_dir().join(state.strip_prefix("/").unwrap_or(state)).join(format!("{service}.env"))
 }
 

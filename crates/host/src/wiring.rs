@@ -186,8 +186,14 @@ fn worlds(
     );
     let store = Arc::new(Guarded { store, guard });
     let keepers = |SideSettings { configured, dir, count, .. }: &SideSettings| {
-        let keeper =
-            |instance| keeper(service, configured, instances::dir_of(dir, instance), host_context.open_files);
+        let keeper = |instance| {
+            keeper(
+                service,
+                configured.log_limit_bytes,
+                instances::dir_of(dir, instance),
+                host_context.open_files,
+            )
+        };
         Supervisors::new(keeper, count.clone(), configured.address.port())
     };
     let first_keepers = keepers(first);
@@ -339,9 +345,9 @@ fn prober(configured: &config::Service, instance: usize, context: &ProbeContext)
 }
 
 /// The keeper of one instance.
-fn keeper(
+pub(crate) fn keeper(
     service: &ServiceName,
-    configured: &config::Service,
+    log_limit_bytes: u64,
     dir: PathBuf,
     open_files: Option<u64>,
 ) -> KeeperClient {
@@ -354,7 +360,7 @@ fn keeper(
         otherwise: Some(own_program::RUNNING.into()),
         program: Some(program),
         service: service.clone(),
-        log_limit_bytes: configured.log_limit_bytes,
+        log_limit_bytes,
         open_files,
     })
 }

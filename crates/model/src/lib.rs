@@ -10,6 +10,7 @@ pub mod advice;
 mod backoff;
 pub mod definition;
 pub mod distribution_tree;
+pub mod excerpt;
 pub mod fleet;
 pub mod forming;
 pub mod host;
@@ -30,7 +31,9 @@ pub mod text;
 pub mod time;
 
 pub use backoff::Backoff;
-pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName};
+pub use ids::{
+    ApplicationName, ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName,
+};
 pub use policy::Policy;
 pub use release::{ContractDigest, Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;

@@ -102,6 +102,9 @@ pub struct Https {
     /// Remove the service's domains from Caddy, and its balancer from the hosts.
     #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
     pub no_domain: bool,
+    /// Services that have left the fleet, whose sites go too.
+    #[arg(skip)]
+    pub removed: Vec<ServiceName>,
 }
 
 #[derive(Debug, Default, Args)]

@@ -62,6 +62,8 @@ pub enum Request<'a> {
         socket: Option<String>,
     },
     AddAccount(&'a str),
+    /// Deletes an account that `AddAccount` has created, with its home.
+    RemoveAccount(&'a str),
     StopAgent,
     Uninstall {
         deletes_data: bool,
@@ -163,6 +165,7 @@ impl<'a> Request<'a> {
             Self::DiscardPrograms => line("discard-programs", ""),
             Self::Upgrade { socket } => line("upgrade", socket.as_deref().unwrap_or_default()),
             Self::AddAccount(name) => line("add-account", name),
+            Self::RemoveAccount(name) => line("remove-account", name),
             Self::StopAgent => line("stop-agent", ""),
             Self::Uninstall { deletes_data } => line("uninstall", flag(*deletes_data, "data")),
             Self::FindPackages(names) => line("find-packages", &names.join(" ")),

@@ -14,7 +14,7 @@ mod survey;
 use std::time::Duration;
 
 use api::{Exit, Failure, v1::StatusResponse};
-use model::HostId;
+use model::{HostId, ServiceName};
 
 pub use self::summary::Summary;
 use self::{
@@ -106,8 +106,18 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
 /// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
 /// the warnings about closed ports.
 pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>, Failure> {
+    update_without(session, Vec::new(), operator).await
+}
+
+/// Like [`update`], and deletes the sites of the `removed` services.
+pub async fn update_without(
+    session: &mut Session,
+    removed: Vec<ServiceName>,
+    operator: &str,
+) -> Result<Vec<String>, Failure> {
     session.progress("updating the lists of hosts");
-    let args = Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() };
+    let mut args = Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() };
+    args.https.removed = removed;
     let updated = async {
         let mut inputs = Inputs::gather(session, &args).await?;
         let plan = prepare(session, &args, &mut inputs).await?;

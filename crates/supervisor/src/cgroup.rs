@@ -80,6 +80,17 @@ fn read(path: &str) -> Result<String, CgroupError> {
     fs::read_to_string(path).map_err(io_error("read", Path::new(path)))
 }
 
+/// The directory of this process's cgroup, if a keeper created it for a service.
+pub(crate) fn of_service(pid: u32) -> Option<PathBuf> {
+    let listed = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let path = listed.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let (_, program) = path.rsplit_once('-')?;
+    if program != group::SERVICE_SUFFIX {
+        return None;
+    }
+    Some(mount(&read(MOUNTS).ok()?)?.join(path))
+}
+
 impl Delegation {
     /// Finds the cgroup that is delegated to this process. Read-only.
     ///

@@ -54,6 +54,7 @@ pub mod init;
 pub mod keeper;
 pub mod limits;
 pub mod logs;
+pub mod memory;
 mod processes;
 mod protocol;
 mod record;
@@ -64,5 +65,5 @@ mod tcp_table;
 
 pub use client::{KeeperClient, Options};
 pub use keeper::KeeperError;
-pub use record::running_service;
+pub use record::{RECORD_FILE, running_service};
 pub use tcp_table::table_address;

@@ -122,7 +122,7 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
 }
 
 /// The children of all threads of a process, including zombies.
-fn children(pid: u32) -> io::Result<Vec<u32>> {
+pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut found = Vec::new();
     for thread in none_if_exited(threads)?.unwrap_or_default() {

@@ -98,6 +98,9 @@ impl Default for NotifyState {
     }
 }
 
+/// The name of the record in a keeper's directory.
+pub const RECORD_FILE: &str = "record";
+
 /// Returns the pid of the service recorded in `dir`, if it is alive. Does not start a keeper.
 #[must_use]
 pub fn running_service(dir: &Path) -> Option<u32> {
@@ -167,7 +170,7 @@ impl RecordFile {
     }
 
     fn path(&self) -> PathBuf {
-        self.dir.join("record")
+        self.dir.join(RECORD_FILE)
     }
 
     /// Reads the record. Returns `None` if the file does not exist.

@@ -1,5 +1,7 @@
 //! Runs docs/examples/dockerfile.md. A script stands in for `docker`: it builds with buildah, and saves an archive.
 
+mod applications;
+
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,
@@ -73,13 +75,18 @@ async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Res
 
 /// The first line of each code block names its file.
 fn write_project(user: &Workstation) -> Result<()> {
-    let (project, docker) = (user.home.join("shop"), user.home.join("docker"));
+    let project = user.home.join("shop");
     fs::create_dir(&project)?;
     for text in code_blocks(PAGE, "The project") {
         let name = text.lines().next().and_then(|line| line.strip_prefix("# ")).context("a file's name")?;
         fs::write(project.join(name), text)?;
     }
     fs::write(user.home.join("prod.env"), format!("DATABASE_URL={}\n", Database::url()))?;
+    install_docker(user)
+}
+
+fn install_docker(user: &Workstation) -> Result<()> {
+    let docker = user.home.join("docker");
     fs::write(&docker, DOCKER)?;
     Ok(fs::set_permissions(docker, fs::Permissions::from_mode(0o755))?)
 }

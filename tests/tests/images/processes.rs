@@ -122,3 +122,16 @@ async fn a_console_has_a_terminal() -> Result<()> {
     child.kill().await?;
     says(&stage, "runs list", "stopped").await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_counts_the_memory_in_a_container() -> Result<()> {
+    let stage = host("").await?;
+    // `dd` keeps its buffer while it waits for the pipe.
+    let config = json!({ "Cmd": ["sh", "-c", "dd if=/dev/zero bs=64M count=1 | sleep 1000"] });
+    deploy(&stage, "one", HEADLESS, &config).await?;
+    let measured = stage.wait_at(0, "the buffer is counted", |status| {
+        let bytes = tests::host(status, "h1").and_then(|host| host.health.as_ref()?.memory_bytes);
+        bytes.is_some_and(|bytes| (64..96).contains(&(bytes >> 20)))
+    });
+    measured.await.map(drop)
+}

@@ -156,6 +156,11 @@ impl Store {
         blocking(&attempted, move || release_dir.begin(&id, &service, user)).await
     }
 
+    /// Deletes these releases and their repair copies, however few the store has.
+    pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
+        self.change("delete releases".into(), move |release_dir| release_dir.discard(&releases)).await
+    }
+
     /// Verifies `release.migrates` against the staged files, so that a wrong value in a push cannot skip a migration.
     ///
     /// # Errors

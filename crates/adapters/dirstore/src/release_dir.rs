@@ -209,6 +209,12 @@ impl ReleaseDir {
         Ok(removed)
     }
 
+    pub(crate) fn discard(&self, releases: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
+        let on_disk = self.on_disk()?;
+        on_disk.intersection(releases).try_for_each(|id| self.remove(id))?;
+        self.maintain_originals(&(&on_disk - releases))
+    }
+
     /// Deletes the repair data of removed releases, and creates missing listings and repair copies.
     fn maintain_originals(&self, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
         let disk = Disk::of(&self.folder)?;

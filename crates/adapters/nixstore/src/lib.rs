@@ -142,6 +142,13 @@ struct Inner {
 }
 
 impl Store {
+    /// Deletes these releases, however few the store has.
+    pub async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
+        let select = |staged: &[ReleaseId]| releases.into_iter().filter(|id| staged.contains(id)).collect();
+        let removed = self.inner.remove_selected(select).await;
+        removed.map(drop).map_err(|error| error.into_fault("delete releases"))
+    }
+
     /// Opens the store. Nix is located on first use.
     ///
     /// # Errors

@@ -262,9 +262,17 @@ impl Inner {
     }
 
     pub(crate) async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
+        self.remove_selected(|order| self.surplus(order, keep)).await
+    }
+
+    /// Removes the releases that `select` chooses from the staged ones, and returns them.
+    pub(crate) async fn remove_selected(
+        &self,
+        select: impl FnOnce(&[ReleaseId]) -> Vec<ReleaseId>,
+    ) -> Result<Vec<ReleaseId>, StoreError> {
         let _guard = self.nix_lock.lock().await;
         let order = self.roots.order()?;
-        let removed = self.surplus(&order, keep);
+        let removed = select(&order);
         if removed.is_empty() {
             return Ok(removed);
         }

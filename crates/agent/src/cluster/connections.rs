@@ -25,7 +25,7 @@ const KEEPALIVE: Duration = Duration::from_millis(2200);
 /// forms, and to very few afterwards.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Flow-control window of a dedicated connection. It bounds the data in flight to a stalled reader.
+/// Flow-control window of the stream on a dedicated connection. It bounds the data in flight to a stalled reader.
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Flow-control window of a transfer: 500 MB/s at a round trip of 1 ms. It also limits what a transfer can queue in the network ahead of
@@ -84,12 +84,10 @@ impl Connections {
         self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|other, _| *other == address);
     }
 
-    /// A dedicated connection for one stream. On a shared connection, a slow reader would block the other streams.
+    /// A dedicated connection for one stream, which buffers little for a slow reader.
     pub(crate) fn alone(&self, address: SocketAddr) -> Channel {
         self.connect(address, None, |endpoint| {
-            with_defaults(endpoint)
-                .initial_stream_window_size(WINDOW_BYTES)
-                .initial_connection_window_size(WINDOW_BYTES)
+            with_defaults(endpoint).initial_stream_window_size(WINDOW_BYTES)
         })
     }
 
@@ -100,7 +98,6 @@ impl Connections {
                 .connect_timeout(3 * CONNECT_TIMEOUT)
                 .keep_alive_timeout(BULK_KEEPALIVE_TIMEOUT)
                 .initial_stream_window_size(BULK_WINDOW_BYTES)
-                .initial_connection_window_size(BULK_WINDOW_BYTES)
         })
     }
 
@@ -139,6 +136,7 @@ fn with_defaults(endpoint: Endpoint) -> Endpoint {
     endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
+        .initial_connection_window_size(api::CONNECTION_WINDOW_BYTES)
         .http2_header_table_size(HEADER_TABLE_BYTES)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)

@@ -32,6 +32,11 @@ pub(crate) use self::{
 const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 /// The largest request to the services that require no authentication.
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;
+/// Bounds the unread data of one request.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Lets a command's unread input fill its stream with messages of one byte; see [`api::CONNECTION_WINDOW_BYTES`].
+/// Each takes 8 bytes of the stream's window, and is charged 248. It is no larger, because it bounds a caller's data.
+const CONNECTION_WINDOW_BYTES: u32 = 64 * STREAM_WINDOW_BYTES;
 
 /// The agent cannot listen on its address.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +93,8 @@ pub(crate) async fn serve(
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     Server::builder()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(listener::liveness::PING_INTERVAL))
         // `listener::liveness` closes the connections that do not answer.
         .http2_keepalive_timeout(Some(api::NO_PING_TIMEOUT))

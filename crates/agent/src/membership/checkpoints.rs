@@ -37,9 +37,12 @@ fn load(context: &Context) -> Option<Saved> {
 
 /// Protects what this host has from an earlier cluster. Call it before the host first opens a cluster's log.
 pub(super) fn prepare_to_join(context: &Context) -> Result<(), FileError> {
-    for name in context.configuration.settings().services.keys() {
-        let kept = Store::of(context.state.path(), name).keep_until_granted();
-        kept.map_err(|source| FileError::Write { path: context.state.service_path(name), source })?;
+    let settings = context.configuration.settings();
+    // These may be added again later.
+    let unconfigured = host::orphans::removed(&settings).filter_map(|(name, _)| name.parse().ok());
+    for name in settings.services.keys().cloned().chain(unconfigured) {
+        let kept = Store::of(context.state.path(), &name).keep_until_granted();
+        kept.map_err(|source| FileError::Write { path: context.state.service_path(&name), source })?;
     }
     if load(context).is_none() && !holdings(context)?.is_empty() {
         state_file::write_private(&context.state.checkpoints(), &Saved::default())?;
@@ -114,11 +117,14 @@ pub(super) async fn save(
 impl Saved {
     fn updated(&self, cluster: &ClusterId, assignment: &Assignment) -> Self {
         // The cluster has this host's holdings only once it knows its services.
-        if assignment.services.is_empty() {
+        if assignment.services.is_empty()
+            && (assignment.removals.is_empty() || self.cluster.as_ref() != Some(cluster))
+        {
             return self.clone();
         }
         let is_same_cluster = self.cluster.as_ref() == Some(cluster);
         let mut services = if is_same_cluster { self.services.clone() } else { BTreeMap::new() };
+        services.retain(|name, _| !assignment.removals.contains_key(name));
         for (name, checkpoint) in assignment.checkpoints() {
             if services.get(name).is_none_or(|saved| checkpoint.replaces(saved)) {
                 services.insert(name.clone(), checkpoint);

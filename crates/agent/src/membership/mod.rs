@@ -7,5 +7,6 @@ pub(crate) mod forming;
 pub(crate) mod handle;
 pub(crate) mod join;
 pub(crate) mod local_view;
+mod memory_use;
 pub(crate) mod recovery;
 pub(crate) mod status_reports;

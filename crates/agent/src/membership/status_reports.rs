@@ -6,6 +6,7 @@ use model::ServiceName;
 use tokio::sync::{Notify, watch};
 use tracing::error;
 
+use super::memory_use::MemoryUse;
 use crate::{
     adapters,
     cluster::{
@@ -77,6 +78,7 @@ pub(crate) async fn send(
 ) {
     let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
     let (mut profile, mut checked_at) = (HostProfile::default(), None);
+    let mut memory = MemoryUse::default();
     loop {
         let is_reloaded = reloads.borrow_and_update().has_changed();
         if is_reloaded || checked_at.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
@@ -87,10 +89,12 @@ pub(crate) async fn send(
             let mut seen = it.exit.seen.borrow().clone()?;
             seen.health.status =
                 seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
+            seen.health.memory_bytes = memory.of(&seen.health);
             Some((service.clone(), seen.into()))
         };
         let system = context.system_status.borrow().clone().map(|seen| (ServiceName::system(), seen.into()));
         let reports: ServiceReports = running.borrow().iter().filter_map(report).chain(system).collect();
+        memory.refresh(&reports);
         // A leader needs no connection to itself.
         if context.leadership.record_report(link.host(), reports.clone(), profile.clone()) {
             task.record(None::<&str>);

@@ -61,7 +61,7 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
             database(&mut out, service);
         }
     }
-    for (name, service) in &fleet.services {
+    for (name, service) in fleet.listed_services() {
         history(&mut out.with("service", name), service);
     }
 }

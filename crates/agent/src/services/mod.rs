@@ -6,6 +6,7 @@ pub(crate) mod first_policy;
 pub(crate) mod host_termination;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;
+mod removals;
 mod runner;
 pub(crate) mod standalone;
 
@@ -92,8 +93,11 @@ impl Services {
                 let settings = self.context.configuration.settings();
                 orphans::retire_responders(&settings);
                 atomicfile::blocking(|| isolation::update(&settings, None));
+                let attempted =
+                    self.context.stop.run_until_cancelled(self.run_removals()).await.unwrap_or_default();
                 tokio::select! {
                     Ok(()) = reloads.changed() => (),
+                    () = self.removals_due(&attempted) => (),
                     Some(ended) = runners.join_next() => if let Err(error) = ended && error.is_panic() {
                         std::panic::resume_unwind(error.into_panic());
                     },

@@ -16,7 +16,9 @@ pub(super) fn database(
     name: &ServiceName,
     service: &Service,
 ) -> Option<v1::Database> {
-    let Database { partners, floor, contracted, last_backup, history } = service.database.clone();
+    let Database { mut partners, floor, contracted, last_backup, history } = service.database.clone();
+    partners
+        .retain(|name| fleet.services.get(name).is_some_and(|it| !it.is_removed || it.contract.is_some()));
     let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.declaring(name));
     let backup_hosts: BTreeSet<_> =
         hosts.filter(|(_, here)| here.declaration.backs_up).map(|(host, _)| host).collect();

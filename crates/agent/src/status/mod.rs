@@ -5,6 +5,7 @@ mod advice;
 pub(crate) mod channels;
 mod database;
 pub(crate) mod outcome;
+mod removals;
 pub(crate) mod response;
 pub(crate) mod system;
 
@@ -59,7 +60,8 @@ pub(crate) async fn fleet_status(context: &Context, link: &Link) -> Option<v1::S
 
 pub(crate) fn find_service<'a>(fleet: &'a Fleet, name: &ServiceName) -> Result<&'a Service, Status> {
     fleet.services.get(name).ok_or_else(|| {
-        let declared = fleet.services.keys().filter(|name| !name.is_system()).cloned().collect();
+        let declared =
+            fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
         api::refusal::refused(&Refusal::UnknownService { service: name.clone(), declared })
     })
 }

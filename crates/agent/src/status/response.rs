@@ -41,12 +41,16 @@ pub(crate) fn status_of(
     if let Some(service) = only.filter(|_| stale.is_none()) {
         find_service(fleet, service)?;
     }
-    let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let services = fleet
+        .services
+        .iter()
+        .filter(|(name, service)| only.map_or(!service.is_removed, |only| only == *name));
     let (mut system, services): (Vec<_>, Vec<_>) = services
         .map(|(name, service)| service_status(context, fleet, name, service, view.as_ref()))
         .partition(v1::ServiceStatus::is_system);
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let profiles = view.as_ref().map(|view| view.profiles.present(fleet)).unwrap_or_default();
+    let removals = super::removals::list(fleet, view.as_ref());
     Ok(v1::StatusResponse {
         cluster: link.cluster().to_string(),
         leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
@@ -66,7 +70,9 @@ pub(crate) fn status_of(
             .flat_map(|view| profiles.notices(fleet, &view.expired))
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
+            .chain(super::removals::notices(&removals))
             .collect(),
+        removals,
         fleet_level: fleet.level,
         platform: host::images::platform(),
         dynamic_inventory: !matches!(context.settings.inventory, config::Inventory::Static { .. }),
@@ -127,6 +133,7 @@ fn service_status(
             .cloned()
             .map(Into::into),
         rolled_back: rolled_back(service),
+        git_rev: service.last_completed().and_then(|release| service.git_rev(&release.id)).map(Into::into),
         database: database(context, fleet, name, service),
         stopped: service.stopped.clone().map(Into::into),
         last_good_push: service

@@ -17,16 +17,15 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Address, Attempt, Timeouts, error::root_cause};
-use crate::{MESSAGE_LIMIT_BYTES, Signing, v1::deployinator_client::DeployinatorClient};
+use crate::{
+    CONNECTION_WINDOW_BYTES, MESSAGE_LIMIT_BYTES, Signing, v1::deployinator_client::DeployinatorClient,
+};
 
 /// The interval between HTTP/2 pings on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The keepalive timeout of a pinned client. Longer than usual, because such a client cannot fail over.
 const PINNED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Large, so that streams which are not being read cannot block the others. Each stream's own window limits the memory.
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 /// Time for both ends to verify identities with STS or a token issuer.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(15);

@@ -16,6 +16,7 @@ impl From<Health> for v1::Health {
             standing: health.standing,
             crash_loop: health.crash_loop,
             serving: health.serving,
+            memory_bytes: health.memory_bytes,
             beside: health.beside.map(Into::into),
             other: health
                 .other

@@ -96,6 +96,9 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
             "push a release with bin/migrate, or see which earlier release fits: `deployinator status {of}`"
         ),
+        Rejection::OtherApplication { service, owner, application } => {
+            second_application(service, owner.as_str(), application.as_str())
+        }
         Rejection::UnknownBackup { service, .. } => {
             format!("list the backups: `deployinator schema show {service}`")
         }
@@ -129,6 +132,16 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
     })
 }
 
+/// The ways out when `application` names a service of `owner`.
+#[must_use]
+pub fn second_application(service: &ServiceName, owner: &str, application: &str) -> String {
+    format!(
+        "to run {application} beside {owner}, give it its own service in deployinator.toml, such as \
+         [service.{application}-{service}], and add that to a host: `deployinator setup HOST --service {application}-{service}`. \
+         Only if {application} is the new name of {owner}, push with --rename-from {owner}"
+    )
+}
+
 fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
     Some(match rejection {
         Rejection::UnknownSecret { .. } | Rejection::NoStagedSecrets => {
@@ -143,6 +156,15 @@ fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
              or name the target with --to"
         ),
         Rejection::UrgentSystem => "omit --urgent".into(),
+        Rejection::StillDeclared { service, .. } => {
+            format!("delete [service.{service}] from that host's files, reload its agent, and try again")
+        }
+        Rejection::RemovalBeforeContract { service } => {
+            format!("keep {service} on a host until that has run; see `deployinator schema show {service}`")
+        }
+        Rejection::ServiceRemoved { service } => {
+            format!("add it to a host, and push it again: `deployinator setup HOST --service {service}`")
+        }
         Rejection::UrgentPush => "omit --urgent, or name an earlier release with --to".into(),
         Rejection::TooManySecrets { .. } => {
             "unset some, or move settings that are not secret to deployinator.toml".into()

@@ -22,7 +22,7 @@ pub(crate) enum Hosts {
     /// Include an excluded host in rollouts again.
     Include(HostInclude),
     /// Remove a dead host permanently. Releases its locks, and frees its name for another machine.
-    Remove(Remove),
+    Remove(RemoveHost),
     /// Put a configuration file on the hosts, or remove it. Uses SSH.
     Configure(Configure),
     /// Upgrade the agents, one at a time. Services keep running. Uses SSH.
@@ -121,7 +121,7 @@ pub(crate) struct HostExclude {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Remove {
+pub(crate) struct RemoveHost {
     /// Host name.
     pub(crate) host: HostId,
     #[command(flatten)]

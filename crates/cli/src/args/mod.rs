@@ -30,6 +30,7 @@ mod people;
 mod policy;
 mod push;
 mod quarantine;
+mod remove;
 mod restart;
 mod rollback;
 mod run;
@@ -77,6 +78,7 @@ pub(crate) use self::{
     policy::*,
     push::*,
     quarantine::*,
+    remove::*,
     restart::*,
     rollback::*,
     run::*,
@@ -193,6 +195,8 @@ pub(crate) enum Command {
     Stop(Stop),
     /// Start a stopped service.
     Start(Start),
+    /// Remove a service from some hosts, or from the fleet.
+    Remove(Remove),
     /// Pause a rollout; hosts that are being updated finish first.
     Pause(RolloutControl),
     /// Resume a paused or halted rollout.

@@ -8,6 +8,7 @@ const SUGGESTIONS: &[(&[&str], &[&str])] = &[
     (&["undo", "revert", "back", "downgrade"], &["rollback"]),
     (&["reboot", "switch"], &["system reboot", "system push"]),
     (&["cancel", "kill", "reject"], &["abort", "pause"]),
+    (&["delete", "destroy", "rm", "uninstall"], &["remove", "hosts uninstall"]),
     (&["down", "drain", "maintenance"], &["stop", "hosts drain"]),
     (&["up", "continue", "unpause", "retry"], &["resume", "start", "restart"]),
     (&["hold", "wait"], &["pause", "freeze", "watch"]),

@@ -26,6 +26,13 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failure> {
+    let named = match &args {
+        Hosts::Drain(args) | Hosts::Admit(args) => args.service.as_slice(),
+        Hosts::Exclude(args) => args.service.as_slice(),
+        Hosts::Include(args) => args.service.as_slice(),
+        _ => &[],
+    };
+    super::shared::application::check_named(&context.client, named).await?;
     match args {
         Hosts::List => list_all(context).await,
         Hosts::Drain(args) => drain_or_admit(context, args, Goal::Out).await,
@@ -116,7 +123,7 @@ fn service_option(service: Option<&ServiceName>) -> String {
 }
 
 /// Drains all services in one request, so that they acquire their slots together.
-async fn drain(
+pub(super) async fn drain(
     context: &Context,
     services: &[ServiceName],
     by: &Operator,
@@ -141,7 +148,7 @@ fn migrating(status: &StatusResponse, host: &HostId, services: &[ServiceName]) -
     migrating.filter_map(|service| Goal::Out.pending(service, service.host(host.as_str())?)).collect()
 }
 
-fn pending(
+pub(super) fn pending(
     status: &StatusResponse,
     host: &HostId,
     services: &[ServiceName],

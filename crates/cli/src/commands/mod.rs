@@ -25,6 +25,7 @@ mod people;
 mod policy;
 mod push;
 mod quarantine;
+mod remove;
 mod restart;
 mod resume;
 mod rollback;
@@ -114,6 +115,7 @@ async fn dispatch(context: &mut Context, command: Command, common: &GlobalOption
         Command::Secrets(args) => secrets::run(context, args).await,
         Command::Stop(args) => stop::run(context, args).await,
         Command::Start(args) => start::run(context, args).await,
+        Command::Remove(args) => remove::run(context, &args).await,
         Command::Watch(args) => watch::run(context, args).await,
         Command::Status(args) => status::run(context, args).await,
         Command::Ui(args) => ui::run(context, &args, common).await,

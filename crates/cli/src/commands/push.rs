@@ -103,6 +103,7 @@ async fn deliver_and_push(
     policy: Option<Policy>,
 ) -> Result<u8, Failure> {
     let environment = |name: &str| std::env::var(name).ok();
+    let is_promotion = matches!(origin, Origin::Fleet(_));
     let (source, mut delivery, provenance) = match origin {
         Origin::Typed { source, opened } => {
             let mut provenance = provenance::resolve(args.from.clone(), environment);
@@ -112,6 +113,8 @@ async fn deliver_and_push(
             let delivery = upload::deliver(&context.client, services, &source, opened, &args).await?;
             if detects && !args.no_upload {
                 provenance.git_rev = provenance::detected(&delivery, checked_out).await.unwrap_or_default();
+            } else if args.from.git_rev.is_none() {
+                provenance::warn_if_label_differs(&delivery, &provenance.git_rev);
             }
             (source.name, delivery, provenance)
         }
@@ -127,6 +130,10 @@ async fn deliver_and_push(
             )
         }
     };
+    // These releases were not checked here, and the fleet accepts any that has no name.
+    if (is_promotion || delivery.uploads().is_empty()) && args.rename_from.is_none() {
+        super::shared::application::check_named(&context.client, services).await?;
+    }
     for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
         context.printer.progress(&upload.summary);
     }

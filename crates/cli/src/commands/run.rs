@@ -17,7 +17,9 @@ const QUEUED_CHUNKS: usize = 4;
 
 pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure> {
     // The command must run only once, so it uses the project's first service, as a migration does.
-    let service = context.services(args.service_arg.name()).await?.remove(0);
+    let is_on_host =
+        |it: &v1::ServiceStatus| args.host.as_ref().is_none_or(|host| it.host(host.as_str()).is_some());
+    let service = context.services_where(args.service_arg.name(), is_on_host).await?.remove(0);
     let mut hosts = Hosts::new(&context.client, &service).await?;
     let host = match args.host {
         Some(host) => host.to_string(),

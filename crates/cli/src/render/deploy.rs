@@ -8,7 +8,7 @@ use api::v1::{
 };
 use model::RolloutId;
 
-use super::{Printer, short, some_of, status, timeline::Timeline, warn};
+use super::{Printer, failure_output::Failures, short, some_of, status, timeline::Timeline, warn};
 
 const MAX_LISTED_HOSTS: usize = 6;
 const SLOW_PROBE_MS: u64 = 10_000;
@@ -23,8 +23,7 @@ pub(super) struct Deploy {
     pub(super) is_brief: bool,
     live_services: BTreeSet<String>,
     delayed_hosts: BTreeSet<String>,
-    /// The program output that was printed.
-    tails: BTreeSet<String>,
+    pub(super) failures: Failures,
     /// The blockers that were printed, by service, name and host.
     blockers: BTreeSet<(String, String, Option<String>)>,
 }
@@ -37,7 +36,7 @@ impl Deploy {
             is_brief: false,
             live_services: BTreeSet::new(),
             delayed_hosts: BTreeSet::new(),
-            tails: BTreeSet::new(),
+            failures: Failures::default(),
             blockers: BTreeSet::new(),
         }
     }
@@ -48,14 +47,11 @@ impl Printer {
         if followed.is_none_or(|id| event.rollout == Some(id.0)) {
             self.deploy.timeline.record(event);
         }
-        match &event.detail {
-            _ if !self.deploy.is_brief => self.event(event),
-            // A second attempt usually fails with the same output.
-            Some(Detail::HostFailed(_)) if !self.deploy.tails.insert(event.tail.clone()) => {
-                self.event(&Event { tail: String::new(), ..event.clone() });
-            }
-            _ if is_routine(event) => (),
-            _ => self.event(event),
+        if self.json {
+            self.event(event);
+        } else if !(self.deploy.is_brief && is_routine(event)) {
+            let event = self.deploy.failures.record_event(event);
+            self.event(&event);
         }
     }
 

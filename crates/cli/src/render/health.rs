@@ -19,6 +19,7 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     words.extend(ready(health, paint));
     words.push(healthy(health.probe.as_ref(), paint));
     words.extend(standing(health.standing.as_deref(), paint));
+    words.extend(host.memory().map(|memory| paint.faint(&format!("memory {memory}"))));
     words.extend(health.instances_wanted.map(|wanted| paint.busy(&describe_scaling(wanted))));
     Some(words.join(&paint.faint(", ")))
 }
@@ -32,7 +33,7 @@ fn is_fully_healthy(health: &Health) -> bool {
 }
 
 fn up(health: &Health, paint: Paint) -> String {
-    let restarts: u32 = health.instances.iter().map(|instance| instance.restarts).sum();
+    let restarts = health.restarts();
     let restarted = match restarts {
         0 => String::new(),
         1 => paint.busy(" restarted once"),

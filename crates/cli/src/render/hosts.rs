@@ -58,14 +58,18 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
                 width + 13
             )
         );
-        let [host] = line.hosts[..] else { continue };
         if !options.detailed {
             continue;
         }
         let all = options.all || service.hosts.len() <= GROUP_ABOVE;
-        if let Some(health) = health::line(host, all, options.paint) {
+        let health = match line.hosts[..] {
+            [host] => health::line(host, all, options.paint),
+            _ => None,
+        };
+        if let Some(health) = health.or_else(|| highest_memory(&line.hosts, options.paint)) {
             let _ = writeln!(text, "{}", wrap(&format!("    {health}"), options.width, 6));
         }
+        let [host] = line.hosts[..] else { continue };
         if let Some(failure) = &host.last_failure {
             let _ = writeln!(
                 text,
@@ -76,16 +80,28 @@ pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut 
     }
 }
 
+fn highest_memory(hosts: &[&HostStatus], paint: Paint) -> Option<String> {
+    let highest = hosts.iter().max_by_key(|host| host.health.as_ref()?.memory_bytes)?;
+    let memory = highest.memory()?;
+    Some(paint.faint(&match hosts {
+        [_] => format!("memory {memory}"),
+        _ => format!("memory up to {memory}, on {}", highest.host),
+    }))
+}
+
 /// Groups idle hosts in the same state, so that they do not push the changing hosts off the screen.
 fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
     let folds = !options.all && GROUP_ABOVE < service.hosts.len();
+    let is_quiet = |host: &HostStatus| {
+        let is_plain = host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
+        host.change.is_none() && (is_plain || !options.detailed)
+    };
     for host in &service.hosts {
         let text = host_line(host, service, options.paint);
-        let plain = host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
-        let quiet = host.change.is_none() && (plain || !options.detailed);
-        let alike =
-            lines.iter_mut().find(|line| folds && quiet && line.text == text && is_idle(line.hosts[0]));
+        let alike = lines
+            .iter_mut()
+            .find(|line| folds && line.text == text && is_quiet(host) && is_quiet(line.hosts[0]));
         match alike {
             Some(line) => line.hosts.push(host),
             None => lines.push(Line { hosts: vec![host], name: host.host.clone(), text }),
@@ -110,10 +126,6 @@ fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_
         rendered.push(line);
     }
     rendered
-}
-
-fn is_idle(host: &HostStatus) -> bool {
-    host.change.is_none()
 }
 
 /// A host's line, without its name.

@@ -5,6 +5,7 @@ mod cluster;
 mod database;
 mod deploy;
 mod done;
+mod failure_output;
 mod fleet_options;
 mod fleets;
 mod gates;

@@ -267,7 +267,9 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     }
     if service.hosts.is_empty() && !service.is_system() {
         let name = &service.service;
-        line(&format!("no host has it in its configuration; if it is no longer needed: `deployinator remove {name}`"));
+        line(&format!(
+            "no host has it in its configuration; if it is no longer needed: `deployinator remove {name}`"
+        ));
     } else if let Some(by) = &service.stopped {
         line(&stopped_line(service, by));
     }

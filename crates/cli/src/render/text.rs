@@ -8,11 +8,11 @@ use api::{
 };
 use model::{RolloutId, ServiceName, fleet::PhaseKind};
 
-use super::paint::{Paint, pad};
+use super::{
+    failure_output,
+    paint::{Paint, pad},
+};
 pub(crate) use api::format::{date, seconds, some_of};
-
-/// Number of output lines to show for a failed process.
-const TAIL_LINES: usize = 15;
 
 /// The column at which an event's message starts.
 pub(crate) const EVENT_INDENT: usize = 29;
@@ -63,9 +63,7 @@ pub(crate) fn event(event: &Event, paint: Paint) -> String {
 }
 
 pub(super) fn tail(text: &str, paint: Paint) -> String {
-    let lines: Vec<&str> = text.lines().collect();
-    let shown = &lines[lines.len().saturating_sub(TAIL_LINES)..];
-    shown.iter().fold(String::new(), |mut out, line| {
+    failure_output::shown_part(text).lines().fold(String::new(), |mut out, line| {
         let _ = write!(out, "\n      {} {line}", paint.faint("│"));
         out
     })
@@ -85,7 +83,13 @@ pub(crate) fn begun(services: &[ServiceName], pushed: &PushResponse, waits: bool
     format!("{word} rollout {rollout} of {all}{release}{hint}")
 }
 
-pub(crate) fn ended(ended: &Ended, is_system: bool, took: Option<String>, paint: Paint) -> String {
+pub(crate) fn ended(
+    ended: &Ended,
+    is_system: bool,
+    took: Option<String>,
+    log_commands: &[&str],
+    paint: Paint,
+) -> String {
     let how = word::<Outcome>(ended.outcome);
     let how = if ended.exit() == 0 { paint.good(&how) } else { paint.bad(&how) };
     let mut text = format!("\n{} {how}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
@@ -109,6 +113,9 @@ pub(crate) fn ended(ended: &Ended, is_system: bool, took: Option<String>, paint:
     }
     if let Some(took) = took {
         let _ = write!(text, "\n  {took}");
+    }
+    for command in log_commands.iter().filter(|_| ended.exit() != 0) {
+        let _ = write!(text, "\n  full output: `{command}`");
     }
     if !ended.next.is_empty() {
         let _ = write!(text, "\n  next: {}", choices(&ended.next, "    "));
@@ -145,7 +152,7 @@ mod tests {
     fn only_the_end_of_a_long_output_is_shown() {
         let long: String = (0..40).map(|n| format!("line {n}\n")).collect();
         let shown = tail(&long, Paint { colored: false });
-        assert_eq!(shown.lines().count(), TAIL_LINES + 1);
+        assert_eq!(shown.lines().count(), failure_output::TAIL_LINES + 1);
         assert!(shown.ends_with("line 39"), "{shown}");
     }
 }

@@ -83,7 +83,10 @@ impl Printer {
                 .timeline
                 .summary(self.deploy.started.elapsed(), self.names_services)
                 .filter(|_| ended.exit() == 0);
-            let text = lay_out(&text::ended(ended, service.is_system(), took, self.paint), live::width(), 6);
+            let ended = self.deploy.failures.record_result(service, ended);
+            let log_commands = self.deploy.failures.commands();
+            let text = text::ended(&ended, service.is_system(), took, &log_commands, self.paint);
+            let text = lay_out(&text, live::width(), 6);
             self.write(text.trim_end());
         }
     }

@@ -179,18 +179,12 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let draft = state.join(IMAGES).join(DRAFT);
     remove_tree(&draft)?;
-    // A partly removed folder must not look complete.
-    let discard = |path: PathBuf| {
-        fs::rename(&path, &draft)
-            .and_then(|()| atomicfile::sync_parent(&path))
-            .and_then(|()| remove_tree(&draft))
-    };
     for service in names(&state.join(IMAGES))? {
         let (dir, mut needed) = (state.join(IMAGES).join(service), BTreeSet::new());
         for release in names(&dir.join(RELEASES))? {
             match staged(state, &release) {
                 source if !source.try_exists()? && keep.iter().all(|id| release != id.as_str()) => {
-                    discard(dir.join(RELEASES).join(release))?;
+                    discard(&dir.join(RELEASES).join(release), &draft)?;
                 }
                 // The release keeps its files even without the layer's folder.
                 source => needed
@@ -198,9 +192,27 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
             }
         }
         let mut unused = names(&dir.join(LAYERS))?.into_iter().filter(|layer| !needed.contains(layer));
-        unused.try_for_each(|layer| discard(dir.join(LAYERS).join(layer)))?;
+        unused.try_for_each(|layer| discard(&dir.join(LAYERS).join(layer), &draft))?;
     }
     Ok(())
+}
+
+impl Images {
+    /// Deletes the unpacked files. The ids stay reserved, because files of the service may still have them.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let draft = self.state.join(IMAGES).join(DRAFT);
+        remove_tree(&draft)?;
+        let folders = [RELEASES, LAYERS].map(|name| self.dir().join(name));
+        folders.iter().filter(|folder| folder.exists()).try_for_each(|folder| discard(folder, &draft))
+    }
+}
+
+/// Renames the folder first, because a partly removed one must not look complete.
+fn discard(folder: &Path, draft: &Path) -> io::Result<()> {
+    fs::rename(folder, draft)?;
+    atomicfile::sync_parent(folder)?;
+    remove_tree(draft)
 }
 
 fn names(folder: &Path) -> io::Result<Vec<OsString>> {

@@ -52,7 +52,7 @@ pub use self::prober::Probers;
 pub use self::selection::Selection;
 pub use self::sides::{OnSide, beside_dir};
 pub use self::supervisor::Supervisors;
-pub(crate) use self::supervisor::mask_tail;
+pub(crate) use self::supervisor::reported_tail;
 
 use std::{
     collections::BTreeMap,

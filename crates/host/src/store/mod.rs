@@ -173,6 +173,14 @@ impl HostStore {
         self.nix().is_some_and(|store| store.members(index).contains(release))
     }
 
+    /// Deletes the releases of a removed service.
+    pub(crate) async fn discard(&self, releases: BTreeSet<ReleaseId>) -> Result<(), Fault> {
+        match &self.kind {
+            Kind::Directory(store) => store.directories().discard(releases).await,
+            Kind::Nix(store) => store.discard(releases).await,
+        }
+    }
+
     fn nix(&self) -> Option<&nixstore::Store> {
         if let Kind::Nix(store) = &self.kind { Some(store) } else { None }
     }

@@ -15,6 +15,7 @@ mod event;
 mod gates;
 mod hosts;
 mod migration;
+mod removal;
 mod rollback;
 mod rollout;
 mod secrets;
@@ -73,6 +74,7 @@ pub use self::{
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
+    removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
     rollback::{
         intent::Intent,
         lineage::Retreat,
@@ -196,6 +198,9 @@ impl Fleet {
                 let (basis, rights, by) =
                     (by.basis, by.rights, Operator { basis: None, ..self.recorded(by) });
                 self.check_approver(request, &by)?;
+                if let Request::Remove(removal) = request {
+                    self.prepare_removal(service, removal)?;
+                }
                 let mut context = self.context(service, writer)?;
                 basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
                 context.check_rights(request, rights)?;
@@ -231,7 +236,7 @@ impl Fleet {
         name: &'a ServiceName,
         writer: &'a mut EventWriter,
     ) -> Result<ServiceContext<'a>, Refusal> {
-        let declared = || self.services.keys().cloned().collect();
+        let declared = || self.listed_services().map(|(name, _)| name.clone()).collect();
         if !self.services.contains_key(name) {
             return Err(Refusal::UnknownService { service: name.clone(), declared: declared() });
         }

@@ -8,11 +8,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    HostId, Policy, Release, ReleaseId, Revision, RolloutId,
+    ApplicationName, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         Adoption, ChannelState, Contract, Database, EventKind, HostService, MigrationLock, MigrationState,
-        Migrations, Operator, Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase,
-        Secrets, Submitted, context::ServiceContext,
+        Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat, Rollout, RolloutKind,
+        RolloutPhase, Secrets, Submitted, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -48,6 +48,9 @@ pub struct Service {
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submitted>>>,
+    /// The git revisions of releases, which outlast the history of their pushes. Recorded from fleet level 5 on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub git_revs: BTreeMap<ReleaseId, String>,
     /// The second ports on which an overlap has succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
@@ -79,6 +82,15 @@ pub struct Service {
     /// Set from the service's adoption until its first rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Arc<Adoption>>,
+    /// An admin has removed the service, and no host has declared it since.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_removed: bool,
+    /// The application whose data a removal has left on the hosts. It counts until a release completes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_owner: Option<ApplicationName>,
+    /// The hosts that are to delete the service's files, or that have kept some.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removals: BTreeMap<HostId, Removal>,
 }
 
 impl Service {

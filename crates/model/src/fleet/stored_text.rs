@@ -237,6 +237,12 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
             format!("this would skip {release}, which is quarantined for {service}")
         }
         Rejection::UrgentSystem => "the rollback of a system cannot be urgent".into(),
+        Rejection::OtherApplication { service, owner, application } => {
+            format!("{service} belongs to the application {owner}, not to {application}")
+        }
+        Rejection::StillDeclared { service, host } => format!("{host} still declares {service}"),
+        Rejection::RemovalBeforeContract { service } => format!("the contract of {service} has not run"),
+        Rejection::ServiceRemoved { service } => format!("{service} was removed"),
         Rejection::UrgentPush => "only a rollback can be urgent".into(),
         Rejection::TooManySecrets { service, limit } => {
             format!("{service} would have more than {limit} secrets")

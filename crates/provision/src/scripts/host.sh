@@ -200,6 +200,7 @@ while read -r request argument; do
         discard-programs) discard_programs ;;
         upgrade) upgrade "$argument" ;;
         add-account) add_account "$argument" ;;
+        remove-account) remove_account "$argument" ;;
         stop-agent) stop_agent ;;
         uninstall) uninstall "$argument" ;;
         find-packages) find_packages $argument ;;

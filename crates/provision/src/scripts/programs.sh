@@ -82,6 +82,17 @@ add_account() {
     chmod 750 "$homes/$1"
 }
 
+remove_account() {
+    home=$(getent passwd "$1" | cut -d: -f6)
+    case $home in
+        "$homes/$1" | "/var/lib/deployinator/homes/$1") ;;
+        *) fail "the account $1 was not created by setup" ;;
+    esac
+    # It fails while the account has a process, which may need the home.
+    userdel -- "$1"
+    remove_tree "$home"
+}
+
 stop_agent() {
     systemctl disable --quiet deployinatord 2> /dev/null || true
     ! systemctl cat deployinatord > /dev/null 2>&1 || systemctl stop deployinatord

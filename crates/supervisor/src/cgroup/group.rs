@@ -2,6 +2,9 @@
 
 use super::*;
 
+/// The last part of the name of a service's cgroup.
+pub(super) const SERVICE_SUFFIX: &str = "serve";
+
 /// A handle to a program's cgroup, which may not exist yet.
 #[derive(Debug)]
 pub(crate) struct Group {
@@ -18,7 +21,7 @@ impl Group {
     /// The cgroup below `base` for the service or migration of the keeper directory `keeper`.
     pub(crate) fn new(base: &Path, keeper: &Path, writer: Writer) -> Self {
         let program = match writer {
-            Writer::Service => "serve",
+            Writer::Service => SERVICE_SUFFIX,
             Writer::Migration => "migrate",
         };
         Self::named(base, keeper, program)

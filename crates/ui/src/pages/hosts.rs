@@ -173,6 +173,7 @@ fn notes(host: &HostStatus) -> Vec<String> {
         let trouble = (!host.trouble.is_empty()).then(|| host.trouble.clone());
         notes.extend(trouble.or_else(|| probe.map(|it| format!("probe: {}", it.reason))));
         notes.extend(host.health.iter().flat_map(health_notes));
+        notes.extend(host.memory().map(|memory| format!("memory {memory}")));
     }
     notes
 }
@@ -184,7 +185,7 @@ fn health_notes(health: &Health) -> Vec<String> {
         [only] => notes.extend(only.pid.map(|pid| format!("pid {pid}"))),
         all => notes.push(format!("{} of {} instances up", health.up(), all.len())),
     }
-    let restarts: usize = health.instances.iter().map(|it| it.restarts as usize).sum();
+    let restarts = health.restarts() as usize;
     notes.extend((0 < restarts).then(|| count(restarts, "restart")));
     notes.extend(health.other.iter().map(|it| format!("also runs {} ({})", short(&it.release), it.step)));
     notes

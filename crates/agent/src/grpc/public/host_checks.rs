@@ -77,8 +77,9 @@ impl Dispatcher {
             .filter(|host| host.excluded.is_none() && host.parked.is_none())
             // Waiting for lost hosts would delay the push, or the news that there is no quorum.
             .filter(|host| host.host == link.host().as_str() || (!fleet.stale && host.silent_ms.is_none()))
-            .take(MAX_HOSTS)
-            .map(|host| ask(self.context(), link, host, request.clone()))
+            .enumerate()
+            .filter(|(index, host)| *index < MAX_HOSTS || host.host == link.host().as_str())
+            .map(|(_, host)| ask(self.context(), link, host, request.clone()))
             .collect();
         let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;

@@ -30,10 +30,14 @@ impl Dispatcher {
             < level
         {
             // An older leader could not even explain its refusal.
-            let next = "upgrade all agents; `deployinator cluster show` lists their levels";
-            let text = match act.new_key() {
-                Some(key) => key.refusal("upgrade all agents"),
-                None => format!("{what} need fleet level {level}"),
+            let (text, next) = match act.new_key() {
+                Some(key) => {
+                    (key.refusal("upgrade all agents"), "list their levels: `deployinator hosts list`")
+                }
+                None => (
+                    format!("{what} need fleet level {level}"),
+                    "upgrade all agents; `deployinator cluster show` lists their levels",
+                ),
             };
             return Err(refusal::rejected(text, Some(next)));
         }

@@ -169,6 +169,7 @@ pub(super) fn check_declared(membership: &Membership, push: &Push) -> Result<(),
     else {
         return Ok(());
     };
-    let declared = fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
+    let declared =
+        fleet.listed_services().map(|(name, _)| name).filter(|name| !name.is_system()).cloned().collect();
     Err(refusal::refused(&Refusal::UnknownService { service: service.clone(), declared }))
 }

@@ -29,8 +29,10 @@ impl Dispatcher {
             if let Some(service) = only.as_ref().filter(|_| !stale) {
                 find_service(&fleet, service)?;
             }
-            let is_listed =
-                |name: &&ServiceName| !name.is_system() && only.as_ref().is_none_or(|only| only == *name);
+            let is_listed = |name: &&ServiceName| {
+                !name.is_system()
+                    && only.as_ref().map_or(!fleet.services[*name].is_removed, |only| only == *name)
+            };
             let services =
                 fleet.services.keys().filter(is_listed).filter_map(|name| api::service_secrets(&fleet, name));
             Ok(v1::ListSecretsResponse {

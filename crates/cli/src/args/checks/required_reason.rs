@@ -6,7 +6,8 @@ use clap::CommandFactory as _;
 use crate::args::Arguments;
 
 /// Mutating commands and their API calls.
-const COMMANDS: [(&str, Call); 34] = [
+const COMMANDS: [(&str, Call); 35] = [
+    ("remove", Call::RemoveService),
     ("approve", Call::Approve),
     ("gate open", Call::OpenGate),
     ("freeze", Call::Freeze),

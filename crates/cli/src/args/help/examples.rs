@@ -5,6 +5,7 @@ const EXAMPLES: &str = r#"setup root@h1 root@h2 root@h3 --service web --port 808
 setup root@h4 --only --service worker
 setup --service web --domain shop.example.com --install
 init
+init --name blog --service blog --port 9000
 push . --wait
 push docker-daemon:shop --wait
 push ./result --service web --dry-run
@@ -63,6 +64,9 @@ hosts drain h2 --wait
 hosts admit h2 --wait
 hosts exclude h2 --reason "waiting for a new disk"
 hosts include h2
+remove blog --dry-run
+remove worker --host h2
+remove blog redis --delete-data
 hosts remove h2 --reason "machine destroyed"
 hosts configure alerts.toml
 hosts configure limits.toml --service web

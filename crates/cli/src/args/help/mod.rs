@@ -19,7 +19,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 8] = [
         &["policy", "pause", "resume", "abort", "approve", "gate", "freeze", "thaw", "quarantine", "locks"],
     ),
     ("Change the database", &["migration", "contract", "schema"]),
-    ("Maintain services and hosts", &["stop", "start", "hosts", "system", "cluster"]),
+    ("Maintain services and hosts", &["stop", "start", "remove", "hosts", "system", "cluster"]),
     ("Manage access", &["fleets", "whoami", "people", "ca", "ban"]),
     ("Shell integration", &["completions", "man"]),
 ];

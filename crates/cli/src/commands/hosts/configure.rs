@@ -183,8 +183,9 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
     };
     match before.difference(&after).find(may_run) {
         Some(removed) => {
-            let next =
-                format!("stop it there first: `deployinator hosts drain {name} --service {removed} --wait`");
+            let next = format!(
+                "stop it there first: `deployinator hosts drain {name} --service {removed} --wait`; or, to delete its releases and secrets too: `deployinator remove {removed} --host {name}`"
+            );
             Err(host.refusal(&format!("{removed} would keep running there without its configuration"), &next))
         }
         None => Ok(()),

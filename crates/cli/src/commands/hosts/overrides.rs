@@ -8,7 +8,7 @@ use model::{HostId, ServiceName};
 
 use super::{declared, for_each_service, join_names, services_and_system};
 use crate::{
-    args::{HostExclude, Remove},
+    args::{HostExclude, RemoveHost},
     commands::{
         Context,
         shared::{confirm::Override, secrets, session},
@@ -42,8 +42,8 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
     Ok(0)
 }
 
-pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Failure> {
-    let Remove { host, confirmation } = args;
+pub(super) async fn remove(context: &mut Context, args: RemoveHost) -> Result<u8, Failure> {
+    let RemoveHost { host, confirmation } = args;
     let status = context.client.status(None).await.unwrap_or_default();
     // A host without a service can be removed as well.
     let mut now = declared(&status, &host, None, true).map(|(_, now)| now).unwrap_or_default();

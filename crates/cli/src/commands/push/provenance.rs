@@ -38,6 +38,17 @@ pub(super) async fn detected(delivery: &Delivery, checked_out: Option<String>) -
     }
 }
 
+/// A CI job may deploy an image that an earlier commit, or another repository, has built.
+pub(super) fn warn_if_label_differs(delivery: &Delivery, of_ci: &str) {
+    let label = delivery.image().and_then(|image| one_line(image.revision()?.trim()));
+    if let Some(label) = label.filter(|label| !of_ci.starts_with(label.as_str()) && !label.starts_with(of_ci))
+    {
+        render::warn(&format!(
+            "this push records CI's commit {of_ci}, but the image's label names {label}. To choose, pass --git-rev"
+        ));
+    }
+}
+
 /// An image inherits the labels of its base image, so a project that builds images must know the commit.
 async fn from_label(label: &str, project: &Path) -> Option<String> {
     let label = one_line(label.trim())?;

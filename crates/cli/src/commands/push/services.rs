@@ -49,7 +49,19 @@ pub(super) async fn choose(
         };
     }
     if defined.is_empty() {
-        return Ok(vec![lookup::only_service(&status)?]);
+        let services = application::default_services(&status)?;
+        if services.len() > 1 {
+            let text = format!(
+                "a service is required, because the release has no {} that names any",
+                manifest::FILE
+            );
+            return Err(Failure::new(
+                Exit::Usage,
+                text,
+                Some("add the project's file to the release, or pass --service"),
+            ));
+        }
+        return Ok(services);
     }
     fleet_level::check_at_least(LEVEL_4, &status, "a release that defines its services")?;
     if named.is_empty() { application::with_hosts(&defined, &status) } else { lookup::distinct(named) }

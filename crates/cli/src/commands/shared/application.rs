@@ -9,7 +9,7 @@ use api::{
 };
 use model::{ServiceName, definition::Definition, secrets::list};
 
-use super::{gates::in_progress, lookup, source::is_store_path};
+use super::{confirm, gates::in_progress, lookup, source::is_store_path};
 use crate::{commands::Context, failure::Failure, render};
 
 impl Context {
@@ -98,7 +98,7 @@ impl Context {
     }
 }
 
-fn default_services(status: &StatusResponse) -> Result<Vec<ServiceName>, Failure> {
+pub(crate) fn default_services(status: &StatusResponse) -> Result<Vec<ServiceName>, Failure> {
     let only = lookup::only_service(status);
     // Before 0.5.0, most commands ignored the file. Only a name opts out of that in a fleet with one service.
     if only.is_ok() && project_name().is_none() {
@@ -134,7 +134,9 @@ pub(crate) fn owners<'a>(status: &'a StatusResponse, name: &ServiceName) -> Vec<
     let service = status.service(name.as_str());
     let targets = in_progress(service).flat_map(|rollout| &rollout.target);
     let releases = service.into_iter().flat_map(|service| &service.completed).chain(targets);
-    releases.filter_map(|release| release.definition.as_ref()?.name.as_deref()).collect()
+    let removals = status.removals.iter().filter(|removal| removal.service == name.as_str());
+    let of_data = removals.filter_map(|removal| removal.application.as_deref());
+    of_data.chain(releases.filter_map(|release| release.definition.as_ref()?.name.as_deref())).collect()
 }
 
 /// Refuses services that belong to another application than the one in the current directory.
@@ -174,7 +176,7 @@ pub(crate) async fn for_each(
             Ok(own) if code == 0 => code = own,
             Ok(_) => (),
             Err(failure) => {
-                let is_refusal = failure.exit == Exit::Rejected;
+                let is_refusal = failure.exit == Exit::Rejected && !confirm::is_declined(&failure);
                 if let Some(earlier) = failed.replace(failure) {
                     render::warn(&earlier.text);
                 }

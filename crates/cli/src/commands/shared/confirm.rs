@@ -9,6 +9,7 @@ use api::Exit;
 
 use crate::{failure::Failure, render};
 
+const DECLINED: &str = "not confirmed; nothing was changed";
 const TERMINAL: &str = "/dev/tty";
 
 /// An action that overrides a safety check.
@@ -68,7 +69,11 @@ pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
     if ask("type yes to continue") {
         return Ok(());
     }
-    Err(Failure::new(Exit::Rejected, format!("{action}: not confirmed; nothing was changed"), None))
+    Err(Failure::new(Exit::Rejected, format!("{action}: {DECLINED}"), None))
+}
+
+pub(crate) fn is_declined(failure: &Failure) -> bool {
+    failure.text.ends_with(DECLINED)
 }
 
 /// Returns whether the user types "yes".

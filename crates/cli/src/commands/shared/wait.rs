@@ -219,6 +219,10 @@ pub(crate) async fn wait_for_service(
 
 fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Vec<Pending>, Failure> {
     let Some(service) = status.service(name.as_str()) else {
+        // It was removed. The steps of a database restore still name it, because it keeps its records.
+        if goal == Goal::Out {
+            return Ok(Vec::new());
+        }
         return Err(Failure::new(Exit::Failed, format!("wait for {name}: no host declares it"), None));
     };
     if service.stopped.is_some() != (goal == Goal::Out) {

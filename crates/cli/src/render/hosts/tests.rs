@@ -109,3 +109,18 @@ fn the_count_of_signatures_is_left_to_the_hold() {
     let text = rendered(&ServiceStatus { holds, ..service(vec![h1]) }, OPTIONS);
     assert!(text.trim_end().ends_with("not staged: unsigned"), "{text}");
 }
+
+#[test]
+fn large_fleet_shows_restarts_and_highest_memory() {
+    let mut hosts = many(30);
+    for (host, number) in hosts.iter_mut().zip(1_u64..) {
+        let instance = api::v1::Instance { pid: Some(7), restarts: u32::from(number == 1), ended: None };
+        let memory_bytes = Some(number * (50 << 20));
+        host.health = Some(api::v1::Health { instances: vec![instance], memory_bytes, ..Default::default() });
+    }
+    hosts[1].silent_ms = Some(60_000);
+    let text = rendered(&service(hosts), OPTIONS);
+    assert!(text.contains("restarted once, not probed, memory 50 MiB\n"), "{text}");
+    assert!(text.contains("28 hosts") && text.contains("memory up to 1.5 GiB, on h30\n"), "{text}");
+    assert!(!text.contains("100 MiB"), "an unreachable host's memory is unknown: {text}");
+}

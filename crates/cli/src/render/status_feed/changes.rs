@@ -1,4 +1,4 @@
-//! Renders the difference between two statuses, ignoring timers.
+//! Renders the difference between two statuses, ignoring timers and memory use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,8 +38,11 @@ fn clear_timers(service: &mut ServiceStatus) {
         if let Some(change) = &mut host.change {
             change.since_ms = 0;
         }
-        if let Some(probe) = host.health.as_mut().and_then(|health| health.probe.as_mut()) {
-            probe.ago_ms = 0;
+        if let Some(health) = &mut host.health {
+            health.memory_bytes = None;
+            if let Some(probe) = &mut health.probe {
+                probe.ago_ms = 0;
+            }
         }
     }
 }
@@ -152,6 +155,19 @@ fn only_in<'a, K: Ord>(holds: &'a [Hold], others: &'a [Hold], key: impl Fn(&'a H
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_use_is_not_a_change() {
+        let using = |bytes| {
+            let health = api::v1::Health { memory_bytes: Some(bytes), ..Default::default() };
+            let hosts = vec![HostStatus { health: Some(health), ..Default::default() }];
+            StatusResponse {
+                services: vec![ServiceStatus { hosts, ..Default::default() }],
+                ..Default::default()
+            }
+        };
+        assert_eq!(comparable(&using(1 << 20)), comparable(&using(1 << 30)));
+    }
 
     #[test]
     fn a_countdown_is_not_a_change_but_another_number_is() {

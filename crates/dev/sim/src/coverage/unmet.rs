@@ -6,6 +6,8 @@ use super::Group;
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
     (Group::Step, "swap in", "about once in 2000 seeds"),
+    (Group::Request, "remove", "simulated hosts keep their services"),
+    (Group::Report, "removal", "simulated hosts keep their services"),
     (Group::Request, "reboot", NO_SYSTEMS),
     (Group::Request, "allow level", NO_SYSTEMS),
     (Group::Report, "system", NO_SYSTEMS),

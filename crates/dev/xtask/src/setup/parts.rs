@@ -178,9 +178,11 @@ pub(super) const PARTS: [Part; 13] = [
             "buildah",
             "python3-psycopg2",
             "postgresql",
+            "redis-tools",
         ],
         programs: &[
             "buildah",
+            "redis-cli",
             "/usr/bin/pg_ctlcluster",
             "pebble",
             "openssl",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{
     Fence, Release,
-    host::{Denied, Effect, Event, ObservedFault, ProbeError, TAIL_LIMIT_BYTES, Ticket},
+    host::{Denied, Effect, Event, ObservedFault, ProbeError, Ticket},
 };
 use ports::{
     Fault, ProbeSpec,
@@ -23,6 +23,9 @@ const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for one attempt to stage a release.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
+
+/// More than a report holds, so that an error's message is found above a long stack.
+const TAIL_READ_BYTES: usize = 256 << 10;
 
 impl World {
     /// Performs an effect that has a ticket. The driver handles the others itself.
@@ -96,9 +99,9 @@ impl World {
             }
             Effect::ReadTail { ticket, fence, migration } => {
                 let result = self
-                    .keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_LIMIT_BYTES))
+                    .keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_READ_BYTES))
                     .await;
-                let result = result.map(|tail| crate::instances::mask_tail(&tail, &self.mask()));
+                let result = result.map(|tail| crate::instances::reported_tail(&tail, &self.mask()));
                 Event::TailRead { ticket, result: result.map_err(|error| convert::supervisor_fault(&error)) }
             }
         })

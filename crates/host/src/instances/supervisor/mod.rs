@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, select_all};
-use model::{Fence, ReleaseId, host::merge_observations};
+use model::{
+    Fence, ReleaseId,
+    excerpt::{self, INSTANCE_HEADING},
+    host::{TAIL_LIMIT_BYTES, merge_observations},
+};
 use ports::{
     Fault, FaultKind, Supervisor,
     fault::Chain,
@@ -231,7 +235,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let ended: Vec<usize> =
             (0..present).filter(|number| matches!(seen[*number].process, Process::Exited { .. })).collect();
         let of = if ended.is_empty() { (0..present).collect() } else { ended };
-        let head = |number: usize| format!("{TAIL_HEADING}{number} ---\n");
+        let head = |number: usize| format!("{INSTANCE_HEADING}{number} ---\n");
         let room = (limit / of.len()).saturating_sub(head(present).len() + 1);
         let tails = join_all(of.iter().map(|number| self.keepers[*number].tail(fence, false, room))).await;
         let mut text = String::new();
@@ -247,21 +251,17 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
     }
 }
 
-const TAIL_HEADING: &str = "--- instance ";
-
-/// Masks the output of each instance separately, because each was cut separately.
-pub(crate) fn mask_tail(tail: &str, mask: &crate::masking::Mask) -> String {
-    let mut masked = String::new();
-    let mut section = String::new();
-    for line in tail.split_inclusive('\n') {
-        if line.starts_with(TAIL_HEADING) {
-            masked += &mask.excerpt(&std::mem::take(&mut section));
-            masked += &mask.excerpt(line);
-        } else {
-            section += line;
-        }
+/// Masks a tail, and shortens it for a report. Each instance's output is handled separately, because it was cut
+/// separately.
+pub(crate) fn reported_tail(tail: &str, mask: &crate::masking::Mask) -> String {
+    let sections = excerpt::sections(tail);
+    let share = TAIL_LIMIT_BYTES / sections.len().max(1);
+    let mut reported = String::new();
+    for (heading, text) in sections {
+        reported += &mask.excerpt(heading);
+        reported += &excerpt::last_bytes(&mask.excerpt(&text), share.saturating_sub(heading.len()));
     }
-    masked + &mask.excerpt(&section)
+    reported
 }
 
 #[cfg(test)]

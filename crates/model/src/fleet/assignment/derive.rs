@@ -61,6 +61,7 @@ impl Fleet {
             |name: &ServiceName| Some((name.clone(), self.services.get(name)?.summary(self.incarnation)));
         Assignment {
             summaries: record.services.keys().filter(|_| self.level >= LEVEL_5).filter_map(summary).collect(),
+            removals: self.assigned_removals(host),
             secrets: secrets.collect(),
             floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
@@ -94,7 +95,8 @@ impl Fleet {
                     && queued_upload(now) == queued_upload(then)
                     && now.summary(self.incarnation) == then.summary(before.incarnation)
             });
-        let mut hosts = BTreeSet::new();
+        let removals = self.services.values().chain(before.services.values()).flat_map(|it| &it.removals);
+        let mut hosts: BTreeSet<_> = removals.filter(|(_, it)| !it.is_done()).map(|(host, _)| host).collect();
         for name in self.services.keys() {
             if self.has_several_hosts(name) != before.has_several_hosts(name) {
                 let affected = self.declaring(name).filter(|(_, here)| here.declaration.beside_fallback);
@@ -141,7 +143,10 @@ impl Fleet {
     }
 
     /// The releases that a host must keep: those that its services run, will run, or may roll back to.
-    fn releases_to_keep(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
+    pub(in crate::fleet) fn releases_to_keep(
+        &self,
+        services: &BTreeMap<ServiceName, Box<HostService>>,
+    ) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
         for (name, here) in services {
             let Some(service) = self.services.get(name) else { continue };

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
-    fleet::{Availability, Operator, Order, Overlap, PhaseKind, Summary, Task},
+    fleet::{AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary, Task},
     secrets,
     signature::Signature,
     system::SystemAssignment,
@@ -53,6 +53,9 @@ pub struct Assignment {
     /// The state that the host saves in case the log is lost, from fleet level 5 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub summaries: BTreeMap<ServiceName, Summary>,
+    /// The removed services that the host is to delete.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removals: BTreeMap<ServiceName, AssignedRemoval>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }

@@ -6,6 +6,7 @@
 
 use crate::{
     HostId,
+    definition::NewKey,
     fleet::{
         Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Refusal, Rejection, Reply, Report,
         Request, access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
@@ -25,7 +26,7 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
 /// push waits for a change of secrets, a rollback can apply staged secrets or be urgent, `after_canary`,
-/// `beside_fallback`, first policies, adoption, and the changes that name this constant.
+/// `beside_fallback`, first policies, adoption, application names, and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -72,10 +73,28 @@ impl Request {
 }
 
 impl Act {
+    /// The newest key in the `deployinator.toml` of the release that this act pushes.
+    #[must_use]
+    pub fn new_key(&self) -> Option<NewKey> {
+        match self {
+            Self::Ask {
+                request:
+                    Request::Push { release, .. }
+                    | Request::Follow(ChannelReading { found: Found::Release { release, .. }, .. }),
+                ..
+            } => release.definition.as_ref()?.newest_key(),
+            _ => None,
+        }
+    }
+
     /// The feature in this act that older agents cannot read, and the fleet level that it requires.
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
+            _ if let Some(key) = self.new_key() => Some(("new keys of deployinator.toml", key.level)),
+            Self::Ask { request: Request::Push { options, .. }, .. } if options.rename_from.is_some() => {
+                Some(("renames of an application", LEVEL_5))
+            }
             Self::Ask { request: Request::Revert(revert), .. } if revert.with_staged_secrets => {
                 Some(("rollbacks with staged secrets", LEVEL_5))
             }
@@ -87,6 +106,8 @@ impl Act {
                 ..
             } if !crate::is_default(&policy.after_canary) => Some(("policies with after_canary", LEVEL_5)),
             Self::Ask { request: Request::SetFirstPolicy { .. }, .. } => Some(("first policies", LEVEL_5)),
+            Self::Ask { request: Request::Remove(_), .. }
+            | Self::Report { report: Report::Removal { .. }, .. } => Some(("removals of services", LEVEL_5)),
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
             Self::Ask { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
             | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),
@@ -141,7 +162,10 @@ impl Fleet {
             true => "it is about to be raised, try again".to_owned(),
             false => format!("upgrade the agents of {}", behind.join(", ")),
         };
-        Err(Refusal::NotNow(format!("{what} need fleet level {level}: {next}")))
+        Err(Refusal::NotNow(match act.new_key() {
+            Some(key) => key.refusal(&next),
+            None => format!("{what} need fleet level {level}: {next}"),
+        }))
     }
 
     /// Checks that this build supports the current fleet level.

@@ -98,6 +98,8 @@ fn first_revision_after(last: Revision) -> Revision {
 impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
+        // The lost part of the log may have added the service again, and it may have new data.
+        self.service.removals.clear();
         self.mark_hosts_unknown();
         let granted = self
             .service

@@ -72,6 +72,7 @@ impl ServiceContext<'_> {
             service.retreats.remove(&release.id);
         }
         service.mixed = adopted.mixed;
+        service.is_removed = adopted.is_removed;
         service.stopped.clone_from(&adopted.stopped);
         if !adoption.checkpoint.is_partial {
             service.policy = adopted.policy.clone();

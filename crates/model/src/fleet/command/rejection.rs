@@ -4,7 +4,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Obstacle, key::KeyId};
+use crate::{
+    ApplicationName, ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Obstacle, key::KeyId,
+};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
@@ -221,6 +223,14 @@ pub enum Rejection {
     UrgentSystem,
     #[error("this would be a push, and only a rollback can be urgent")]
     UrgentPush,
+    #[error("{service} is still in the configuration of {host}")]
+    StillDeclared { service: ServiceName, host: HostId },
+    #[error("the services that share a database with {service} need its bin/contract, which has not run")]
+    RemovalBeforeContract { service: ServiceName },
+    #[error("{service} was removed")]
+    ServiceRemoved { service: ServiceName },
+    #[error("{service} belongs to the application {owner}, not to {application}")]
+    OtherApplication { service: ServiceName, owner: ApplicationName, application: ApplicationName },
     #[error("{service} would have more than {limit} secrets")]
     TooManySecrets { service: ServiceName, limit: usize },
     #[error("{rollout} of {service} has not ended")]

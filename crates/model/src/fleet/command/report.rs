@@ -5,8 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Release, ReleaseId, RolloutId,
-    fleet::{Availability, Overlap, PhaseKind, Refusal, Rejection, Reply, context::ServiceContext},
+    Fence, HostId, Release, ReleaseId, Revision, RolloutId,
+    fleet::{
+        Availability, Overlap, PhaseKind, Refusal, Rejection, RemovalState, Reply, context::ServiceContext,
+    },
     secrets::Held,
     system::SystemReport,
 };
@@ -68,6 +70,8 @@ pub enum Report {
     Overlap(Overlap),
     /// The secrets that the host has.
     Secrets(Held),
+    /// The result of deleting a removed service.
+    Removal { id: Revision, state: RemovalState },
     /// A report of `@system`.
     System(Box<SystemReport>),
     /// `bin/migrate` was started under this grant.
@@ -88,6 +92,7 @@ impl Report {
             Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
+            Self::Removal { .. } => "on its removal".to_owned(),
             Self::System(_) => "on its system".to_owned(),
             Self::Runs { .. } => "on what it runs".to_owned(),
             Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
@@ -148,8 +153,11 @@ impl ServiceContext<'_> {
         host: &HostId,
         report: &Report,
     ) -> Result<Reply, Refusal> {
-        self.host(host)?;
+        if !matches!(report, Report::Removal { .. }) {
+            self.host(host)?;
+        }
         match report {
+            Report::Removal { id, state } => self.on_removal(host, *id, state),
             Report::Staged { release } => self.on_staged(host, release)?,
             Report::NotStaged { release, reason } => self.on_not_staged(host, release, reason)?,
             Report::System(report) => self.system_report(host, report)?,

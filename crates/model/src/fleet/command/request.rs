@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Revert, SecretsChange,
-        SecretsGrant, Verdict, context::ServiceContext, rollout::push::Push,
+        ChannelReading, Operator, Provenance, PushOptions, Refusal, RemovalRequest, Reply, Revert,
+        SecretsChange, SecretsGrant, Verdict, context::ServiceContext, rollout::push::Push,
     },
     signature::Signature,
 };
@@ -138,6 +138,8 @@ pub enum Request {
     },
     ChangeSecrets(SecretsChange),
     GrantSecrets(SecretsGrant),
+    /// Delete the service from hosts that no longer declare it.
+    Remove(RemovalRequest),
 }
 
 impl Request {
@@ -188,7 +190,7 @@ impl ServiceContext<'_> {
         }
         match request {
             Request::Push { release, policy, provenance, options } => {
-                self.push(&Push { release, policy: policy.as_ref(), provenance, options, by })
+                self.push_as_owner(&Push { release, policy: policy.as_ref(), provenance, options, by })
             }
             Request::Follow(reading) => self.follow_channel(reading, by),
             Request::Revert(revert) => self.atomically(|context| context.revert(revert, by)),
@@ -235,6 +237,7 @@ impl ServiceContext<'_> {
             }
             Request::ChangeSecrets(change) => self.atomically(|context| context.change_secrets(change, by)),
             Request::GrantSecrets(grant) => self.grant_secrets(grant, by),
+            Request::Remove(removal) => self.remove(removal, by),
             Request::Stop => self.stop(by),
             Request::Start => self.request_start(by),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),

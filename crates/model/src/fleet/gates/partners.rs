@@ -28,13 +28,13 @@ impl View<'_> {
             let gated_push = service.active().filter(|active| self.is_gated(active) && !service.is_down());
             Influence {
                 partners: service.database.partners.clone(),
-                has_downtime: sharing().any(|partner| partner.policy.downtime),
+                has_downtime: sharing().any(|partner| partner.policy.downtime && !partner.is_removed),
                 contract_delays: sharing().map(|partner| partner.policy.contract_after).collect(),
                 shares_outage: gated_push
                     .is_some_and(|push| self.companions(push).iter().any(|member| member.downtime.stopped)),
             }
         };
-        let gated = self.all.iter().filter(|(_, service)| service.policy.is_gated());
+        let gated = self.all.iter().filter(|(_, service)| service.policy.is_gated() && !service.is_removed);
         gated.map(|(name, service)| ((*name).clone(), influence(service))).collect()
     }
 }

@@ -104,6 +104,7 @@ impl ServiceContext<'_> {
     pub(super) fn remove_host(&mut self, host: &HostId, why: &str) {
         self.touch();
         self.service.secrets.granted.remove(host);
+        self.service.removals.remove(host);
         for id in [self.service.active, self.service.next].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Dropped) {
                 self.set_part(id, host, PartState::Dropped);

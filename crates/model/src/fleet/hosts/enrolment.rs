@@ -129,7 +129,7 @@ impl Fleet {
                 beside_fallback: declaration.beside_fallback && LEVEL_5 <= self.level,
                 ..declaration.clone()
             };
-            self.services.entry(name.clone()).or_default();
+            self.services.entry(name.clone()).or_default().cancel_removal(host);
         }
         for service in self.services.values_mut() {
             service.changed = writer.revision;

@@ -179,6 +179,7 @@ impl ServiceContext<'_> {
 
     /// The request `Start`. It asks for the completed release, even if that migrates a restored database again.
     pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        self.check_not_removed()?;
         let service = &*self.service;
         let ahead = service.last_completed().filter(|it| service.is_ahead(it));
         if let Some(completed) =
@@ -230,6 +231,7 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn check_not_stopped(&self) -> Result<(), Refusal> {
+        self.check_not_removed()?;
         let Some(Operator { name, reason, .. }) = &self.service.stopped else { return Ok(()) };
         Err(Refusal::Stopped { service: self.name.clone(), by: name.clone(), reason: reason.clone() })
     }

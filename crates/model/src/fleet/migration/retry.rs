@@ -70,6 +70,9 @@ impl ServiceContext<'_> {
         else {
             return Ok(());
         };
+        if self.service.is_removed {
+            return Ok(());
+        }
         let is_open = self.rollout_with(release).is_some();
         let has_failed =
             failed.kind == RolloutKind::Push && failed.outcome().is_none_or(|it| it.exit_code() != 0);
@@ -80,7 +83,7 @@ impl ServiceContext<'_> {
         let mut names = Vec::new();
         for name in &failed.joint {
             // A service without a way back has halted instead of rolling back, and was resumed.
-            if self.switch_to(name, |context| context.rollout_with(release))?.is_some() {
+            if self.switch_to(name, |it| it.rollout_with(release).is_some() || it.service.is_removed)? {
                 continue;
             }
             names.push(name.clone());

@@ -1,6 +1,6 @@
 //! Keeps one application from replacing another.
 //!
-//! The owner of a service is not stored. It follows from the service's releases, so a rollback also undoes a rename.
+//! The owner of a service follows from its releases, so a rollback also undoes a rename.
 //! Releases have names only from fleet level 5 on.
 
 use super::push::Push;
@@ -10,11 +10,12 @@ use crate::{
 };
 
 impl Service {
-    /// The application of the queued release, else of the one being deployed, else of the current one.
-    fn owner(&self) -> Option<&ApplicationName> {
+    /// The application of the queued release, else of the one being deployed, else of the current one or of kept data.
+    pub(in crate::fleet) fn owner(&self) -> Option<&ApplicationName> {
         let open = [self.next(), self.active()].into_iter().flatten();
         let targets = open.filter_map(|rollout| rollout.target.as_ref());
-        targets.chain(self.last_completed()).find_map(Release::application)
+        let of_data = self.data_owner.as_ref().filter(|_| self.completed.is_empty());
+        targets.chain(self.last_completed()).find_map(Release::application).or(of_data)
     }
 
     /// Warns if only one of `release` and the current release has a name, so that they cannot be compared.

@@ -153,7 +153,7 @@ impl ServiceContext<'_> {
         let will_migrate =
             self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
         // A partner's policy counts too, or the first of two separate pushes would migrate while that partner serves.
-        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
+        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime && !it.is_removed);
         let downtime =
             Downtime { requested: forced || (by_policy && will_migrate), forced, ..Downtime::default() };
         self.check_no_contract_skipped(release)?;

@@ -46,6 +46,7 @@ impl ServiceContext<'_> {
             | Request::Start
             | Request::ChangeSecrets(_)
             | Request::GrantSecrets(_)
+            | Request::Remove(_)
             | Request::RecordRestore { .. }
             | Request::RetryMigration { .. }
             | Request::SetSchema { .. } => "this applies to services, not to @system",

@@ -128,6 +128,11 @@ pub(super) fn every_act() -> Vec<Act> {
         ask(Request::SetFirstPolicy {
             policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
         }),
+        ask(Request::Remove(RemovalRequest { hosts: [h(1)].into(), deletes_data: true })),
+        report(Report::Removal {
+            id: Revision(40),
+            state: RemovalState::Done { kept: vec!["/data".into()] },
+        }),
     ]);
     acts
 }
@@ -186,7 +191,7 @@ fn gate_acts() -> Vec<Act> {
 
 fn database_acts() -> Vec<Act> {
     let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() });
-    let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true };
+    let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true, rename_from: None };
     let policy = |contract_after| Request::SetPolicy {
         policy: Policy { downtime: true, contract_after, schema_of: Some(web()), ..Policy::default() },
     };

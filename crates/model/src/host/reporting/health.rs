@@ -39,6 +39,9 @@ pub struct Health {
     /// The number of instances that serve, even if the host as a whole is out of service. The driver fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub serving: Option<u32>,
+    /// The memory of all instances and their child processes. The agent fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_bytes: Option<u64>,
 }
 
 /// One process of a service.
@@ -95,6 +98,7 @@ impl Host {
         };
         Health {
             serving: None,
+            memory_bytes: None,
             crash_loop: self.watch.restarts.is_loop(now),
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),

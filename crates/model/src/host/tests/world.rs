@@ -297,6 +297,7 @@ pub(super) fn name(report: &Report) -> String {
         Report::NotStaged { release, .. } => format!("not staged {release}"),
         Report::Overlap(_) => "overlap".into(),
         Report::System(_) => "system".into(),
+        Report::Removal { .. } => "removal".into(),
         Report::Secrets(_) => "secrets".into(),
         Report::Runs { .. } => "runs".into(),
         Report::Moved { from, to, .. } => format!("{from} > {to}"),

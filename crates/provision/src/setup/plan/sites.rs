@@ -47,6 +47,7 @@ impl Planner<'_> {
                     .push(host);
             }
         }
+        sites.retain(|service, _| !self.args.https.removed.contains(service));
         let (Some(service), options) = (&self.https.service, &self.args.https) else {
             return Ok(sites.into_values().collect());
         };

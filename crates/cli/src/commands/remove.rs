@@ -1,0 +1,131 @@
+//! `remove`: takes services off some hosts, or out of the fleet. A repeated command resumes an interrupted one.
+
+mod over_ssh;
+mod plan;
+
+use api::{
+    Exit, Operation,
+    v1::{Removal, RemoveServiceRequest, StatusResponse},
+};
+use model::fleet::Operator;
+use provision::{join, unchanged};
+
+use self::{over_ssh::ManagedHosts, plan::Plan};
+use super::{
+    Context, operator_name,
+    shared::{
+        confirm, session,
+        wait::{self, Pending},
+    },
+};
+use crate::{
+    args::Remove,
+    failure::Failure,
+    render::{Done, warn},
+};
+
+pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Failure> {
+    let plan = Plan::make(context, args).await?;
+    let mut effects = plan.effects.clone();
+    let mut managed = ManagedHosts::inspect(context, &plan).await.map_err(unchanged)?;
+    match &managed {
+        Some(managed) => effects.extend(managed.effects(&plan)),
+        None => plan.check_undeclared()?,
+    }
+    let action = format!("remove {}", plan.subject());
+    if args.ssh.dry_run {
+        let done = effects.into_iter().fold(Done::plain("remove --dry-run").line(action), Done::line);
+        return context.finish(&session::dry_run(done));
+    }
+    let text = format!("{action}\n  {}", effects.join("\n  "));
+    if !args.yes && !confirm::can_prompt() {
+        return Err(Failure::new(Exit::Usage, text, Some("add --yes to confirm")));
+    }
+    warn(&text);
+    if !args.yes {
+        confirm::prompt(&action)?;
+    }
+    if Plan::make(context, args).await?.effects != plan.effects {
+        let text = format!("{action}: the fleet has changed meanwhile, so nothing was removed");
+        return Err(Failure::new(Exit::Rejected, text, Some("run the same command again")));
+    }
+    let done = carry_out(context, &plan, managed.as_mut()).await.map_err(resumable)?;
+    context.finish(&done)
+}
+
+async fn carry_out(
+    context: &mut Context,
+    plan: &Plan<'_>,
+    mut managed: Option<&mut ManagedHosts>,
+) -> Result<Done, Failure> {
+    let args = plan.args;
+    let reason = if args.by.reason.trim().is_empty() { "removed" } else { &args.by.reason };
+    let by = Operator::new(operator_name(args.by.by.clone()), reason);
+    if let Some(managed) = &mut managed {
+        managed.unconfigure(context, plan, &by).await?;
+    }
+    let mut done = Done::plain("remove").line(format!("removed {}", plan.subject()));
+    done.services.clone_from(&args.services);
+    let mut kept = delete(context, plan, &by).await?;
+    if args.delete_data && args.services.len() > 1 && !kept.is_empty() {
+        // A host keeps a shared folder as long as one of the other services still runs.
+        kept = delete(context, plan, &by).await?;
+    }
+    done.details.extend(kept.iter().map(|it| format!("{} keeps {}", it.host, join(&it.kept))));
+    if let Some(managed) = managed {
+        done.details.extend(managed.remove_accounts(plan, &kept)?);
+    }
+    if done.details.len() > 1 && !args.delete_data {
+        done.next = "to delete that permanently, run the same command with --delete-data".to_owned();
+    }
+    Ok(done)
+}
+
+/// Makes the hosts delete the services, and waits for them. Returns the removals that have kept data.
+async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result<Vec<Removal>, Failure> {
+    for service in &plan.args.services {
+        let request = RemoveServiceRequest {
+            service: service.to_string(),
+            by: Some(by.clone().into()),
+            hosts: plan.args.filter.hosts.iter().map(ToString::to_string).collect(),
+            delete_data: plan.args.delete_data,
+        };
+        context.client.operate(Operation::RemoveService(request)).await?;
+    }
+    let removals = |status: &StatusResponse| -> Vec<Removal> {
+        let is_ours = |it: &&Removal| plan.has_service(&it.service) && plan.has_host(&it.host);
+        status.removals.iter().filter(is_ours).cloned().collect()
+    };
+    let pending = |status: &StatusResponse| {
+        let working = removals(status).into_iter().filter(|it| !it.done && !it.silent && it.error.is_none());
+        let why = "deleting its files";
+        Ok(working.map(|it| Pending { host: it.host, service: it.service, why: why.to_owned() }).collect())
+    };
+    wait::until(context, "the hosts", Some(plan.args.timeout), pending).await?;
+
+    let status = context.client.status(None).await?;
+    super::check_quorum(&status, "wait for the hosts")?;
+    if let Some((service, host)) = plan.declarations(&status).next() {
+        return Err(Failure::new(Exit::Failed, format!("{} has added {service} again", host.host), None));
+    }
+    let (done, stuck): (Vec<_>, Vec<_>) = removals(&status).into_iter().partition(|it| it.done);
+    if stuck.is_empty() {
+        return Ok(done);
+    }
+    let describe = |it: &Removal| match &it.error {
+        Some(error) => format!("{} cannot remove {}, and keeps trying: {error}", it.host, it.service),
+        None => format!("{} is unreachable, and will remove {} when it is back", it.host, it.service),
+    };
+    Err(Failure::new(Exit::Failed, stuck.iter().map(describe).collect::<Vec<_>>().join("\n  "), None))
+}
+
+/// Marks a failure that may follow a change. The exit code of a refusal would say that nothing has changed.
+fn resumable(failure: Failure) -> Failure {
+    let exit = if failure.exit == Exit::Rejected { Exit::Failed } else { failure.exit };
+    let first = failure.next.as_deref().unwrap_or("fix the cause");
+    Failure::new(
+        exit,
+        failure.text,
+        Some(&format!("{first}; to finish the removal, run the same command again")),
+    )
+}

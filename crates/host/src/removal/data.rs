@@ -1,0 +1,96 @@
+//! The persistent folders and the home of a removed service.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
+
+use config::Settings;
+use model::ServiceName;
+
+use super::{RemovalError, delete};
+use crate::{data, orphans, writable};
+
+fn folders(state: &Path, service: &ServiceName) -> [PathBuf; 2] {
+    [data::FOLDER, writable::HOMES].map(|parent| state.join(parent).join(service.as_str()))
+}
+
+/// The folders that have data.
+pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
+    let used = folders(state, service).into_iter().filter(|it| it.exists() && data::has_data(it));
+    used.map(|folder| folder.display().to_string()).collect()
+}
+
+/// Deletes the data, except what other services use. Other hosts may share what is linked or mounted, so that stays
+/// too. Returns what is kept.
+pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Result<Vec<String>, RemovalError> {
+    let used = used_paths(settings);
+    let mut kept = Vec::new();
+    for folder in folders(&settings.agent.state_dir, service).into_iter().filter(|it| it.exists()) {
+        let is_external = |path: &Path| path.is_symlink() || is_mount_point(path);
+        if folder.parent().is_some_and(is_external) || is_external(&folder) {
+            kept.push(format!("{} (linked or mounted)", folder.display()));
+            continue;
+        }
+        let folder = with_real_parent(&folder);
+        for entry in entries(&folder) {
+            if let Some((other, _)) =
+                used.iter().find(|(_, it)| it.starts_with(&entry) || entry.starts_with(it))
+            {
+                kept.push(format!("{} (used by {other})", entry.display()));
+                continue;
+            }
+            let is_outside =
+                |target: &PathBuf| folder.parent().is_some_and(|parent| !target.starts_with(parent));
+            kept.extend(
+                entry.canonicalize().ok().filter(is_outside).map(|it| format!("{} (linked)", it.display())),
+            );
+            match delete(&entry) {
+                Err(RemovalError::Delete { source, .. }) if source.kind() == ErrorKind::ResourceBusy => {
+                    kept.push(format!("{} (mounted)", entry.display()));
+                }
+                deleted => deleted?,
+            }
+        }
+        // This fails if an entry is kept.
+        let _ = fs::remove_dir(&folder);
+    }
+    Ok(kept)
+}
+
+/// Removes the folder if it is empty. Device numbers would not reveal a bind mount.
+fn is_mount_point(folder: &Path) -> bool {
+    fs::remove_dir(folder).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy)
+}
+
+/// The persistent folders and mounts of the remaining services, with every link on the way to them.
+fn used_paths(settings: &Settings) -> Vec<(String, PathBuf)> {
+    let data = settings.agent.state_dir.join(data::FOLDER);
+    let running = orphans::removed(settings).filter(|(_, dir)| orphans::running(dir).is_some());
+    let mut starts = Vec::new();
+    for name in settings.services.keys().map(ToString::to_string).chain(running.map(|(name, _)| name)) {
+        let folder = data.join(&name);
+        starts.extend(entries(&folder).into_iter().chain([folder]).map(|path| (name.clone(), path)));
+    }
+    for (name, service) in &settings.services {
+        starts.extend(service.programs.mounts.iter().map(|mount| (name.to_string(), mount.source.clone())));
+    }
+    let follow = |link: &PathBuf| Some(with_real_parent(&link.parent()?.join(link.read_link().ok()?)));
+    let mut used = Vec::new();
+    for (name, start) in starts {
+        let chain = std::iter::successors(Some(with_real_parent(&start)), follow).take(data::MAX_LINKS);
+        used.extend(chain.map(|path| (name.clone(), path)));
+    }
+    used
+}
+
+/// Resolves all links except the last component.
+fn with_real_parent(path: &Path) -> PathBuf {
+    let resolve = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
+    resolve().unwrap_or_else(|| path.to_owned())
+}
+
+fn entries(folder: &Path) -> Vec<PathBuf> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}

@@ -1,0 +1,203 @@
+//! Removes a service from hosts that no longer declare it, and from the fleet once none does (fleet level 5).
+//!
+//! A host deletes a service's files only on this request, never because the service has left its configuration.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId, Release, ReleaseId, Revision, ServiceName,
+    fleet::{
+        EventKind, Fleet, MigrationState, Operator, Refusal, Rejection, Reply, Secrets, Service,
+        context::ServiceContext,
+    },
+    secrets::list,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RemovalRequest {
+    /// Empty for all hosts.
+    pub hosts: BTreeSet<HostId>,
+    pub deletes_data: bool,
+}
+
+/// The removal of a service from one host. It is forgotten once nothing is left there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removal {
+    /// The revision of the request.
+    pub id: Revision,
+    pub deletes_data: bool,
+    pub state: RemovalState,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RemovalState {
+    Pending,
+    /// The host keeps trying.
+    Failed {
+        reason: String,
+    },
+    /// `kept` describes the data that is still on the host.
+    Done {
+        kept: Vec<String>,
+    },
+}
+
+/// A host's instruction to delete a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignedRemoval {
+    pub removal: Removal,
+    /// The service's releases. The host adds those in its ledger.
+    pub releases: BTreeSet<ReleaseId>,
+    /// The releases that other services need on this host.
+    pub keep: BTreeSet<ReleaseId>,
+}
+
+impl Removal {
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        matches!(self.state, RemovalState::Done { .. })
+    }
+}
+
+impl Service {
+    /// Makes a service that a host declares again usable, and cancels the deletion of its files there.
+    pub(super) fn cancel_removal(&mut self, host: &HostId) {
+        self.removals.remove(host);
+        if std::mem::take(&mut self.is_removed) {
+            self.stopped = None;
+        }
+    }
+
+    fn open_targets(&self) -> impl Iterator<Item = &Release> {
+        self.active().into_iter().chain(self.next()).filter_map(|rollout| rollout.target.as_ref())
+    }
+}
+
+impl Fleet {
+    /// The services that have not been removed, including `@system`.
+    pub fn listed_services(&self) -> impl Iterator<Item = (&ServiceName, &Service)> {
+        self.services.iter().filter(|(_, service)| !service.is_removed)
+    }
+
+    /// Checks the hosts, and adds a record for a service that only a lost log knew, so that its files can be deleted.
+    pub(super) fn prepare_removal(
+        &mut self,
+        name: &ServiceName,
+        request: &RemovalRequest,
+    ) -> Result<(), Refusal> {
+        let is_absent = |host: &&HostId| self.hosts.get(*host).is_none_or(|it| it.departed.is_some());
+        if let Some(host) = request.hosts.iter().find(is_absent) {
+            return Err(Refusal::UnknownHost { host: host.clone() });
+        }
+        if !name.is_system() {
+            self.services.entry(name.clone()).or_default();
+        }
+        Ok(())
+    }
+
+    pub(super) fn assigned_removals(&self, host: &HostId) -> BTreeMap<ServiceName, AssignedRemoval> {
+        let mut assigned = BTreeMap::new();
+        for (name, service) in &self.services {
+            let Some(removal) = service.removals.get(host).filter(|it| !it.is_done()) else { continue };
+            let pushed = service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+            let releases = pushed.chain(&service.completed).map(|release| release.id.clone()).collect();
+            let keep = self.releases_needed_on(host);
+            assigned.insert(name.clone(), AssignedRemoval { removal: removal.clone(), releases, keep });
+        }
+        assigned
+    }
+
+    fn releases_needed_on(&self, host: &HostId) -> BTreeSet<ReleaseId> {
+        let Some(record) = self.hosts.get(host) else { return BTreeSet::new() };
+        let own = record.services.keys().filter_map(|name| self.services.get(name));
+        let completed = own.flat_map(|service| &service.completed);
+        // Any host may have the first copy of an upload.
+        let pushed = self.services.values().flat_map(Service::open_targets);
+        let mut needed = self.releases_to_keep(&record.services);
+        needed.extend(completed.chain(pushed).map(|release| release.id.clone()));
+        needed
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(super) fn remove(&mut self, request: &RemovalRequest, by: &Operator) -> Result<Reply, Refusal> {
+        self.check_idle()?;
+        let is_selected = |host: &&HostId| request.hosts.is_empty() || request.hosts.contains(*host);
+        if let Some(host) = self.members().map(|(host, _)| host).find(is_selected) {
+            return Err(Rejection::StillDeclared { service: self.name.clone(), host: host.clone() }.into());
+        }
+        let is_last = self.members().next().is_none();
+        if is_last {
+            self.check_no_contract()?;
+            self.clear_deployment(by);
+        }
+        let removal = Removal {
+            id: self.writer.revision,
+            deletes_data: request.deletes_data,
+            state: RemovalState::Pending,
+        };
+        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none()).map(|(host, _)| host);
+        self.service.removals.extend(present.filter(is_selected).map(|host| (host.clone(), removal.clone())));
+        let scope =
+            if is_last { "the fleet".to_owned() } else { list(request.hosts.iter().map(HostId::as_str)) };
+        let data = if request.deletes_data { ", with its data" } else { "" };
+        self.emit(
+            None,
+            None,
+            EventKind::Asked { what: format!("remove from {scope}{data}"), by: by.clone() },
+        );
+        Ok(Reply::Done)
+    }
+
+    /// Keeps the policy, the history, and everything that protects the database (P2, P6, P14).
+    fn clear_deployment(&mut self, by: &Operator) {
+        let service = &mut *self.service;
+        service.contract.take_if(|it| it.state == MigrationState::Never);
+        service.data_owner = service.owner().cloned();
+        service.is_removed = true;
+        service.stopped = Some(by.clone());
+        service.completed.clear();
+        service.git_revs.clear();
+        service.secrets = Secrets::default();
+        service.signatures.clear();
+        service.channels.clear();
+        service.overlapped.clear();
+        service.stops_first = None;
+        service.adoption = None;
+        service.mixed = false;
+        service.is_restored = false;
+    }
+
+    /// Partners would wait for a contract that no host can run.
+    fn check_no_contract(&self) -> Result<(), Rejection> {
+        let partners = &self.service.database.partners;
+        let is_awaited =
+            self.hosts.values().any(|host| partners.iter().any(|it| host.services.contains_key(it)));
+        if self.service.contract.is_some() && is_awaited {
+            return Err(Rejection::RemovalBeforeContract { service: self.name.clone() });
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_not_removed(&self) -> Result<(), Refusal> {
+        if self.service.is_removed {
+            return Err(Rejection::ServiceRemoved { service: self.name.clone() }.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_removal(&mut self, host: &HostId, id: Revision, state: &RemovalState) {
+        let removals = &mut self.service.removals;
+        let Some(removal) = removals.get_mut(host).filter(|it| it.id == id && !it.is_done()) else { return };
+        removal.state = state.clone();
+        if matches!(state, RemovalState::Done { kept } if kept.is_empty()) {
+            removals.remove(host);
+        }
+        if removals.is_empty() && self.service.is_removed {
+            self.service.data_owner = None;
+        }
+    }
+}
