@@ -1,17 +1,26 @@
 //! Runs a program in a container, with runc.
 //!
 //! A keeper or a probe starts [`init`] as process 1 of a new pid namespace, with a mount namespace of its own. runc adds
-//! the user namespace, starts the program and exits. So:
+//! the user namespace and an inner pid namespace, starts the program and exits. So:
 //!
 //! - When init ends, the kernel ends all of the container's processes, and drops its mounts and runc's records.
-//! - The program is not process 1, so signals have their default effect, and its orphans are reaped.
-//! - The program stays in the keeper's cgroup, and writes straight to its log.
+//! - The program is a child of init, and stays in the keeper's cgroup.
+//! - Init copies the program's output to the log, so the program depends on neither the keeper nor the agent.
+//!
+//! With [`Container::scratch`], the program is process 1 of the inner namespace, as with Docker. Otherwise a reaper is.
 //!
 //! The program's variables reach init under a prefix, and runc only as data. So `LD_PRELOAD` and the like cannot affect a
 //! process that is root.
 
 mod bundle;
+mod configuration;
 pub mod init;
+mod mounts;
+mod output;
+mod reaper;
+mod runc;
+mod scratch;
+mod seccomp;
 
 use std::{
     collections::BTreeMap,
@@ -30,6 +39,8 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use self::scratch::remove_unused_roots;
+
 /// The first argument of a keeper's program that makes it [`init`]. The program and its arguments follow.
 pub const SUBCOMMAND: &str = "container";
 /// The processes and threads that init and runc need during a start.
@@ -47,6 +58,7 @@ const VISIBLE_VARIABLES: [&str; 3] = ["PORT", "DEPLOYINATOR_SERVICE", "DEPLOYINA
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How init runs its program. Unknown fields are ignored, because an agent may start a newer program file.
+/// Those of [`Container`] are refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub container: Container,
@@ -63,7 +75,7 @@ pub struct Spec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
-    /// The program inherits init's standard streams.
+    /// The program inherits init's standard streams, but gets a pipe in place of a log file.
     Streams,
     /// runc stays, and relays between init's terminal and the container's.
     Terminal,
@@ -142,5 +154,13 @@ impl Starting {
             return Err(problem);
         }
         Ok(())
+    }
+}
+
+/// Adds what was attempted to an error.
+fn context<E: Into<io::Error>>(attempted: &str) -> impl FnOnce(E) -> io::Error {
+    move |error| {
+        let error = error.into();
+        io::Error::new(error.kind(), format!("{attempted}: {error}"))
     }
 }

@@ -28,7 +28,7 @@
 //! - **Not gRPC**: it would add megabytes of memory for every service.
 //! - **No pipes for output**: a writer blocks or fails when its reader dies. Programs write to files, which the agent
 //!   reads. Forwarding to journald would create a second copy with different limits, and without the offsets that
-//!   readers resume from.
+//!   readers resume from. A container does get a pipe, because it cannot outlive the init process that reads it.
 //!
 //! # Limits
 //!
@@ -65,5 +65,6 @@ mod tcp_table;
 
 pub use client::{KeeperClient, Options};
 pub use keeper::KeeperError;
+pub use processes::instance_processes;
 pub use record::{RECORD_FILE, running_service};
 pub use tcp_table::table_address;

@@ -1,6 +1,6 @@
-//! Program logs: one size-limited file per fence and attempt, to which the program appends directly.
+//! Program logs: one size-limited file per fence and attempt, to which the program or its container's init appends.
 //!
-//! Guarantees: there is no pipe, so a slow or dead keeper never affects a writer. Trimming preserves byte offsets. A
+//! Guarantees: the keeper reads no pipe, so a slow or dead keeper never affects a writer. Trimming preserves byte offsets. A
 //! file can exceed its limit only by the amount written between two polls.
 
 use std::{

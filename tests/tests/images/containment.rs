@@ -35,6 +35,10 @@ async fn root_in_an_image_is_nobody_on_the_host() -> Result<()> {
         inside(&stage, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
         "0\npublic\n1000\n"
     );
+    // Process 1 has the container's ids too, and ignores signals. No process of the host's root is visible.
+    let signalled =
+        inside(&stage, "kill -9 1; kill 1; awk '/^Uid/ { print $2 }' /proc/1/status; echo $PPID").await?;
+    assert_eq!(signalled, "0\n0\n");
     for denied in [
         "touch /app/file",
         "touch /shared/file",
@@ -45,7 +49,6 @@ async fn root_in_an_image_is_nobody_on_the_host() -> Result<()> {
         &format!("ls /proc/{program}"),
         "mount -o remount,rw /",
         "mknod /tmp/disk b 8 0",
-        "kill -0 1",
     ] {
         assert_eq!(
             inside(&stage, &format!("{denied} > /dev/null 2>&1 || echo denied")).await?,
@@ -106,7 +109,8 @@ async fn a_persistent_folder_follows_a_service_from_a_directory_to_an_image_and_
     assert_eq!(fs::metadata(&outside)?.uid(), owner);
 
     let bad = image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
-    ends_with(&stage, &[], 0, &format!("push {} --wait", save(&stage, &bad)?), (1, "under writable")).await?;
+    ends_with(&stage, &[], 0, &format!("push {} --wait", save(&stage, &bad)?), (1, "under persistent"))
+        .await?;
     done(&stage, &[0], "rollback --wait").await?;
     assert_eq!(inside(&stage, "echo three >> data/sub/file; cat data/sub/file").await?, "one\ntwo\nthree\n");
     assert_eq!(fs::metadata(&outside)?.uid(), owner);

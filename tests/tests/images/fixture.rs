@@ -112,7 +112,7 @@ pub(crate) async fn inside(stage: &Stage, script: &str) -> Result<String> {
 pub(crate) async fn pids(stage: &mut Stage) -> Result<(u32, u32)> {
     let init = *stage.pids().await?.values().next().context("a process")?;
     let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
-    Ok((init, children.split_whitespace().next().context("a program")?.parse()?))
+    Ok((init, children.split_whitespace().next_back().context("a program")?.parse()?))
 }
 
 /// A folder to which every account can write.

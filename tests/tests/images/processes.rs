@@ -78,8 +78,18 @@ async fn the_main_process_gets_the_images_stop_signal_once_and_the_others_afterw
 
 #[tokio::test(flavor = "multi_thread")]
 async fn readiness_and_a_held_socket_reach_the_program() -> Result<()> {
+    check_readiness_and_socket(HEADLESS).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn process_1_gets_readiness_and_a_held_socket() -> Result<()> {
+    check_readiness_and_socket(&format!("{HEADLESS}container = {{}}\n")).await
+}
+
+async fn check_readiness_and_socket(manifest: &str) -> Result<()> {
     let stage = host("").await?;
-    let manifest = format!("{HEADLESS}port = 8100\nsocket = 'held'\nready = 'notify'");
+    stage.set_policy("stop_grace = '1s'\ndeadlines.healthy = '8s'").await?;
+    let manifest = format!("{manifest}port = 8100\nsocket = 'held'\nready = 'notify'");
     let report = "echo socket $LISTEN_FDS $(($LISTEN_PID - $$)) $(readlink /proc/self/fd/3); exec demo-service --port 8101";
     deploy(&stage, "one", &manifest, &json!({ "Cmd": ["sh", "-c", report] })).await?;
     says(&stage, "logs", "socket 1 0 socket:[").await?;
@@ -89,8 +99,17 @@ async fn readiness_and_a_held_socket_reach_the_program() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_console_has_a_terminal() -> Result<()> {
+    check_console(HEADLESS).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn process_1_gets_a_terminal() -> Result<()> {
+    check_console(&format!("{HEADLESS}container = {{}}\n")).await
+}
+
+async fn check_console(manifest: &str) -> Result<()> {
     let stage = host("").await?;
-    deploy(&stage, "one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+    deploy(&stage, "one", manifest, &json!({ "Cmd": ["sleep", "1000"] })).await?;
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;

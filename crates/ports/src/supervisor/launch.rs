@@ -58,7 +58,7 @@ pub struct ExecOptions {
     pub container: Option<Box<Container>>,
 }
 
-/// A container on the host's network, with a user namespace and a read-only root.
+/// A container on the host's network, with a user namespace. Its root is read-only, unless it has `scratch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Container {
@@ -74,6 +74,10 @@ pub struct Container {
     pub groups: Vec<u32>,
     /// A mount follows those that it is inside of.
     pub mounts: Vec<Mount>,
+    /// Selects Docker's behaviour: a writable root, the program as process 1, and a seccomp filter. Each start keeps its
+    /// changes in a temporary folder below this one. An older keeper refuses the field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scratch: Option<PathBuf>,
 }
 
 impl Container {

@@ -1,5 +1,7 @@
 //! The cgroup of one program.
 
+use std::os::unix::fs::PermissionsExt as _;
+
 use super::*;
 
 /// The last part of the name of a service's cgroup.
@@ -43,6 +45,8 @@ impl Group {
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
             made => made.map_err(io_error("create", &self.dir))?,
         }
+        // Whatever the umask, the program can read its limits.
+        let _ = fs::set_permissions(&self.dir, fs::Permissions::from_mode(0o755));
         let keeper_threads = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
         self.limit(&Limits { processes: limits.processes.map(|max| max + keeper_threads), ..*limits })
     }

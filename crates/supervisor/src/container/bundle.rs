@@ -5,153 +5,135 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File, Permissions},
+    fs::{self, Metadata, Permissions},
     io,
-    os::{
-        fd::{AsRawFd as _, OwnedFd},
-        unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown},
-    },
-    path::{Path, PathBuf},
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink},
+    path::Path,
 };
 
-use nix::{
-    mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
-};
-use ports::supervisor::{Container, Limits, Mount};
-use rustix::fs::{Mode as FileMode, OFlags};
+use ports::supervisor::{Container, Mount};
 use serde_json::{Value, json};
 
-use super::{Mode, Spec};
+use super::{
+    context,
+    mounts::{self, bind, open},
+    scratch::Scratch,
+};
 
 /// A directory that every account can reach, and that hides nothing that runc needs.
-const BUNDLE: &str = "/dev/shm";
+pub(super) const BUNDLE: &str = "/dev/shm";
 const NOTIFY_TARGET: &str = "/run/deployinator";
+const HOSTS: &str = "/etc/hosts";
 /// Name resolution works as on the host.
-const HOST_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
-/// Enough for an entry point that prepares files as root and then changes its user. They apply only to the container's ids.
-const CAPABILITIES: [&str; 8] = [
-    "CAP_CHOWN",
-    "CAP_DAC_OVERRIDE",
-    "CAP_FOWNER",
-    "CAP_FSETID",
-    "CAP_KILL",
-    "CAP_SETGID",
-    "CAP_SETPCAP",
-    "CAP_SETUID",
-];
-const NONE: Option<&str> = None;
+const HOST_FILES: [&str; 3] = ["/etc/resolv.conf", HOSTS, "/etc/hostname"];
+const RUN_FREE_BYTES: u64 = 64 << 20;
 
-/// Enters a new mount namespace, and returns the bundle's directory. The process must have only one thread.
+/// Mounts the container's files in [`BUNDLE`], and returns the mounts for runc's configuration.
 pub(super) fn create(
-    spec: &Spec,
-    argv: &[String],
-    mut variables: BTreeMap<String, String>,
-) -> io::Result<&'static Path> {
-    let (container, bundle) = (&spec.container, Path::new(BUNDLE));
-    rustix::process::umask(FileMode::from_raw_mode(0o022));
-    isolate().map_err(context("create a mount namespace"))?;
-    let read_only =
-        |path: &Path, target: &Path| Mount { source: path.into(), target: target.into(), is_writable: false };
+    container: &Container,
+    scratch: Option<&Scratch>,
+    extra: Vec<Mount>,
+) -> io::Result<Vec<Value>> {
+    let bundle = Path::new(BUNDLE);
     let host_files =
         HOST_FILES.iter().map(Path::new).filter(|path| path.is_file()).map(|path| read_only(path, path));
-    let mut mounts: Vec<Mount> = host_files.chain(container.mounts.iter().cloned()).collect();
-    // The folder, because a new keeper replaces the socket. It cannot be listed.
-    if let Some(address) = variables.get_mut("NOTIFY_SOCKET")
-        && let Some((folder, name)) = address.clone().rsplit_once('/').filter(|_| address.starts_with('/'))
-    {
-        mounts.push(read_only(Path::new(folder), Path::new(NOTIFY_TARGET)));
-        *address = format!("{NOTIFY_TARGET}/{name}");
-    }
+    let wanted: Vec<Mount> = host_files.chain(container.mounts.iter().cloned()).chain(extra).collect();
     // The sources may be below the bundle's mount point.
-    let root = open(&container.root)?;
-    let sources = mounts.iter().map(|mount| open(&mount.source)).collect::<io::Result<Vec<_>>>()?;
-    mount(
-        Some("tmpfs"),
-        BUNDLE,
-        Some("tmpfs"),
-        MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
-        Some("mode=711,size=64m"),
-    )
-    .map_err(|errno| context("mount a tmpfs")(errno.into()))?;
-    bind(&root, &bundle.join("root"), true).map_err(context("mount the image"))?;
-    copy_run(container, bundle).map_err(context("create /run"))?;
+    let image = open(&container.root)?;
+    let sources = wanted.iter().map(|mount| open(&mount.source)).collect::<io::Result<Vec<_>>>()?;
+    mounts::tmpfs(bundle, "mode=711,size=64m")?;
+    let root = bundle.join("root");
     let mut entries = system_mounts();
-    for (number, (mount, source)) in mounts.iter().zip(&sources).enumerate() {
+    if let Some(scratch) = scratch {
+        scratch.mount(&image, &root)?;
+        create_tmp(container, &root.join("tmp")).map_err(context("create /tmp"))?;
+    } else {
+        bind(&image, &root, true).map_err(context("mount the image"))?;
+        let run = bundle.join("run");
+        create_run(container, &root.join("run"), &run).map_err(context("create /run"))?;
+        entries.push(bind_entry(&run, Path::new("/run")));
+    }
+    for (number, (mount, source)) in wanted.iter().zip(&sources).enumerate() {
         let bound = bundle.join(number.to_string());
-        bind(source, &bound, mount.is_writable)
-            .map_err(context(&format!("mount {}", mount.source.display())))?;
+        // Entry points that were written for Docker may add names.
+        let is_copied =
+            scratch.is_some() && mount.source == Path::new(HOSTS) && !container.mounts.contains(mount);
+        let result = if is_copied {
+            fs::copy(HOSTS, &bound).and_then(|_| give_to_root(container, &bound))
+        } else {
+            bind(source, &bound, mount.is_writable)
+        };
+        result.map_err(context(&format!("mount {}", mount.source.display())))?;
         entries.push(bind_entry(&bound, &mount.target));
     }
-    let file = File::options().write(true).create_new(true).mode(0o600).open(bundle.join("config.json"))?;
-    serde_json::to_writer(io::BufWriter::new(file), &configuration(spec, argv, &variables, &entries))?;
-    Ok(bundle)
+    mounts::show_own_cgroup(&bundle.join("cgroup")).map_err(context("mount the service's cgroup"))?;
+    Ok(entries)
 }
 
-fn isolate() -> io::Result<()> {
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    // The host can still unmount its file systems.
-    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
-    let restricted = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    mount(Some("proc"), "/proc", Some("proc"), restricted, NONE)?;
-    // This also keeps runc from moving the program out of the keeper's cgroup.
-    for point in mount_points()?.iter().filter(|point| point.starts_with("/sys")) {
-        match mount(
-            NONE,
-            point,
-            NONE,
-            MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY | restricted,
-            NONE,
-        ) {
-            // Another mount hides this one.
-            Err(nix::Error::ENOENT | nix::Error::EINVAL) => (),
-            remounted => remounted?,
-        }
+/// Points `NOTIFY_SOCKET` to its place in the container, and returns the mount for it.
+pub(super) fn redirect_notify(variables: &mut BTreeMap<String, String>) -> Option<Mount> {
+    let address = variables.get_mut("NOTIFY_SOCKET").filter(|address| address.starts_with('/'))?;
+    let (folder, name) = address.rsplit_once('/')?;
+    // The folder, because a new keeper replaces the socket. It cannot be listed.
+    let mount = read_only(Path::new(folder), Path::new(NOTIFY_TARGET));
+    *address = format!("{NOTIFY_TARGET}/{name}");
+    Some(mount)
+}
+
+pub(super) fn read_only(source: &Path, target: &Path) -> Mount {
+    Mount { source: source.into(), target: target.into(), is_writable: false }
+}
+
+fn give_to_root(container: &Container, path: &Path) -> io::Result<()> {
+    lchown(path, Some(container.first_id), Some(container.first_id))
+}
+
+/// An image that is built from nothing has no `/tmp`.
+fn create_tmp(container: &Container, tmp: &Path) -> io::Result<()> {
+    if tmp.symlink_metadata().is_ok() {
+        return Ok(());
     }
-    Ok(())
+    fs::create_dir(tmp)?;
+    give_to_root(container, tmp)?;
+    fs::set_permissions(tmp, Permissions::from_mode(0o1777))
 }
 
-fn mount_points() -> io::Result<Vec<PathBuf>> {
-    let table = fs::read("/proc/self/mountinfo")?;
-    let table = String::from_utf8_lossy(&table);
-    Ok(table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from).collect())
-}
-
-fn open(path: &Path) -> io::Result<OwnedFd> {
-    let opened = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, FileMode::empty());
-    opened.map_err(|errno| context(&format!("open {}", path.display()))(errno.into()))
-}
-
-/// Leaves out the mounts below the source, which could not be made read-only in one step.
-fn bind(source: &OwnedFd, target: &Path, is_writable: bool) -> io::Result<()> {
-    let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
-    if source.is_dir() {
-        fs::create_dir(target)?;
-    } else {
-        fs::write(target, "")?;
+/// Creates a writable copy of the image's `/run`, in memory.
+fn create_run(container: &Container, of_image: &Path, run: &Path) -> io::Result<()> {
+    fs::create_dir(run)?;
+    mounts::tmpfs(run, "mode=755")?;
+    give_to_root(container, run)?;
+    if of_image.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        copy_tree(of_image, run)?;
     }
-    mount(Some(&source), target, NONE, MsFlags::MS_BIND, NONE)?;
-    let own = rustix::fs::statvfs(target)?.f_flag;
-    let mut flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    flags.set(MsFlags::MS_RDONLY, !is_writable || own.contains(rustix::fs::StatVfsMountFlags::RDONLY));
-    flags.set(MsFlags::MS_NOEXEC, own.contains(rustix::fs::StatVfsMountFlags::NOEXEC));
-    Ok(mount(NONE, target, NONE, flags, NONE)?)
+    mounts::limit_tmpfs(run, RUN_FREE_BYTES)
 }
 
-/// Creates the container's `/run`, with the folders that the image has there.
-fn copy_run(container: &Container, bundle: &Path) -> io::Result<()> {
-    fn copy(from: &Path, to: &Path) -> io::Result<()> {
-        let Some(found) = from.symlink_metadata().ok().filter(fs::Metadata::is_dir) else { return Ok(()) };
+/// Never follows a link, because it would resolve on the host.
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let found = from.symlink_metadata()?;
+    if found.is_dir() {
         fs::create_dir_all(to)?;
-        lchown(to, Some(found.uid()), Some(found.gid()))?;
-        fs::set_permissions(to, Permissions::from_mode(found.mode()))?;
-        fs::read_dir(from)?
-            .try_for_each(|entry| entry.and_then(|it| copy(&it.path(), &to.join(it.file_name()))))
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            copy_tree(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    } else if found.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+    } else if found.is_file() {
+        fs::copy(from, to)?;
+    } else if found.file_type().is_fifo() {
+        nix::unistd::mkfifo(to, nix::sys::stat::Mode::empty())?;
+    } else {
+        return Ok(());
     }
-    let run = bundle.join("run");
-    fs::create_dir(&run)?;
-    lchown(&run, Some(container.first_id), Some(container.first_id))?;
-    copy(&bundle.join("root/run"), &run)
+    copy_access(&found, to)
+}
+
+/// Gives `path` the owner and mode of `original`, which has the same type.
+pub(super) fn copy_access(original: &Metadata, path: &Path) -> io::Result<()> {
+    lchown(path, Some(original.uid()), Some(original.gid()))?;
+    if original.is_symlink() { Ok(()) } else { fs::set_permissions(path, original.permissions()) }
 }
 
 fn bind_entry(source: &Path, target: &Path) -> Value {
@@ -161,8 +143,8 @@ fn bind_entry(source: &Path, target: &Path) -> Value {
 fn system_mounts() -> Vec<Value> {
     let fresh = |kind: &str, target: &str, options: &[&str]| json!({ "type": kind, "source": kind, "destination": target, "options": options });
     vec![
-        // A user namespace cannot mount these anew, because it owns neither the pid nor the network namespace.
-        bind_entry(Path::new("/proc"), Path::new("/proc")),
+        fresh("proc", "/proc", &["nosuid", "noexec", "nodev"]),
+        // The user namespace cannot mount this anew, because it does not own the network namespace.
         bind_entry(Path::new("/sys"), Path::new("/sys")),
         fresh("tmpfs", "/dev", &["nosuid", "mode=755", "size=1m"]),
         fresh(
@@ -172,44 +154,5 @@ fn system_mounts() -> Vec<Value> {
         ),
         fresh("tmpfs", "/dev/shm", &["nosuid", "noexec", "nodev", "mode=1777"]),
         fresh("mqueue", "/dev/mqueue", &["nosuid", "noexec", "nodev"]),
-        bind_entry(&Path::new(BUNDLE).join("run"), Path::new("/run")),
     ]
-}
-
-fn configuration(
-    spec: &Spec,
-    argv: &[String],
-    variables: &BTreeMap<String, String>,
-    mounts: &[Value],
-) -> Value {
-    let Container { first_id, uid, gid, groups, .. } = &spec.container;
-    let ids = json!([{ "containerID": 0, "hostID": first_id, "size": Container::IDS }]);
-    let held: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
-    let Limits { open_files, core_bytes, processes, .. } = spec.limits;
-    let limits = [("RLIMIT_NOFILE", open_files), ("RLIMIT_CORE", core_bytes), ("RLIMIT_NPROC", processes)];
-    let limits = limits.map(|(kind, max)| max.map(|max| json!({ "type": kind, "soft": max, "hard": max })));
-    json!({
-        "ociVersion": "1.0.2",
-        "root": { "path": "root", "readonly": true },
-        "process": {
-            "args": argv,
-            "env": variables.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>(),
-            "cwd": spec.working_directory,
-            "terminal": spec.mode == Mode::Terminal,
-            "user": { "uid": uid, "gid": gid, "additionalGids": groups },
-            "capabilities": { "bounding": CAPABILITIES, "permitted": held, "effective": held },
-            "noNewPrivileges": true,
-            "rlimits": limits.iter().flatten().collect::<Vec<_>>(),
-        },
-        "mounts": mounts,
-        "linux": {
-            "namespaces": [{ "type": "user" }, { "type": "mount" }, { "type": "ipc" }],
-            "uidMappings": ids,
-            "gidMappings": ids,
-        },
-    })
-}
-
-fn context(attempted: &str) -> impl FnOnce(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{attempted}: {error}"))
 }

@@ -1,39 +1,57 @@
-//! Process 1 of a container: starts the program with runc, passes signals on, and exits as the program does.
+//! The parent of a container: starts the program with runc, passes on signals and output, and exits as the program does.
 
 use std::{
     env,
     ffi::OsString,
-    fs::{self, File},
+    fs::File,
     io::{self, Write as _},
     os::unix::process::ExitStatusExt as _,
     process::{Command, ExitCode, ExitStatus},
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use nix::{
-    sys::signal::{SigSet, Signal, kill},
+    sys::{
+        signal::{SigSet, Signal, kill},
+        signalfd::{SfdFlags, SignalFd},
+    },
     unistd::Pid,
 };
-use rustix::process::{self, WaitOptions};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::retry_on_intr,
+    process::{self, WaitOptions},
+};
 
-use super::{Mode, REPORT_VARIABLE, SPEC_VARIABLE, SUBCOMMAND, Spec, VARIABLE_PREFIX, bundle};
-use crate::keeper::signal_number;
+use super::{
+    Mode, REPORT_VARIABLE, SPEC_VARIABLE, SUBCOMMAND, Spec, VARIABLE_PREFIX, bundle, configuration, context,
+    mounts, output::LogPipe, reaper, runc::Runc, scratch::Scratch,
+};
+use crate::{keeper::signal_number, processes};
 
 /// Begins the last line of init's standard error if the container could not be started.
 pub const ERROR_PREFIX: &str = "deployinator: cannot start the container: ";
 /// The exit code if the container could not be started, as with `docker run`.
 pub const EXIT_NOT_STARTED: u8 = 125;
-const CONTAINER_NAME: &str = "deployinator";
-const MAX_ERROR_CHARS: usize = 400;
-const PID_FILE: &str = "pid";
-const LOG_FILE: &str = "runc.log";
+/// The exit code of runc after a fatal error in the Go runtime.
+const GO_CRASH: i32 = 2;
+/// As the target of a signal: all other processes in init's pid namespace.
+const ALL_PROCESSES: Pid = Pid::from_raw(-1);
+/// How often to look for remaining processes during a stop. Only the reaper hears of their exits.
+const STOP_POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
 /// Runs `argv` in the container that the environment describes. Call this first, in a dedicated process.
 #[must_use]
 pub fn run(argv: &[OsString]) -> ExitCode {
-    let result = if process::getpid().is_init() { as_init(argv) } else { in_new_namespace(argv) };
+    let result = if !process::getpid().is_init() {
+        in_new_namespace(argv)
+    } else if env::var_os(reaper::VARIABLE).is_some() {
+        reaper::run()
+    } else {
+        as_init(argv)
+    };
     ExitCode::from(result.unwrap_or_else(|error| {
-        eprintln!("{ERROR_PREFIX}{error}");
+        // The log's disk may be full.
+        let _ = writeln!(io::stderr(), "{ERROR_PREFIX}{error}");
         EXIT_NOT_STARTED
     }))
 }
@@ -48,14 +66,14 @@ fn as_init(argv: &[OsString]) -> io::Result<u8> {
     // Otherwise it is named after `/proc/self/exe`.
     let _ = rustix::thread::set_name(c"deployinatord-i");
     let mut report = take_report()?;
-    let spec: Spec = serde_json::from_str(&env::var(SPEC_VARIABLE).map_err(io::Error::other)?)?;
-    let started = start(&spec, argv).inspect_err(|error| {
+    let started = Init::new().and_then(|init| Ok((init.start(argv)?, init)));
+    let (started, mut init) = started.inspect_err(|error| {
         // The keeper may have given up waiting.
         let _ = report.as_mut().map(|report| write!(report, "{error}"));
     })?;
     drop(report);
     match started {
-        Started::Running(program) => supervise(&spec, program),
+        Started::Running(program) => init.supervise(program),
         Started::Ended(code) => Ok(code),
     }
 }
@@ -75,88 +93,151 @@ enum Started {
     Ended(u8),
 }
 
-/// An error means that the program has not run.
-fn start(spec: &Spec, argv: &[OsString]) -> io::Result<Started> {
-    let variables =
-        env::vars().filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE_PREFIX)?.to_owned(), value)));
-    let argv: Vec<String> = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let dir = bundle::create(spec, &argv, variables.collect())?;
-    vary_pids();
-    let runc = |arguments: &[&str]| {
-        let mut runc = Command::new(&spec.container.runtime);
-        // With `--rootless`, runc accepts that it cannot create a cgroup.
-        runc.args(["--rootless=true", "--root", "state", "--log", LOG_FILE, "--log-format", "json"]);
-        let spawned = runc.args(arguments).arg(CONTAINER_NAME).env_clear().current_dir(dir).spawn();
-        spawned
-            .map_err(|error| io::Error::other(format!("run {}: {error}", spec.container.runtime.display())))
-    };
-    let verb = if spec.mode == Mode::Terminal { "run" } else { "create" };
-    let mut first = runc(&[verb, "--no-new-keyring", "--pid-file", PID_FILE])?;
-    // Only now, because the program would inherit the mask. The kernel drops the signals that process 1 does not block.
-    let _ = SigSet::all().thread_block();
-    if spec.mode == Mode::Terminal {
-        return Ok(Started::Running(Pid::from_raw(first.id().cast_signed())));
-    }
-    let status = first.wait()?;
-    if !status.success() {
-        let problem = fs::read_to_string(dir.join(LOG_FILE)).ok().and_then(|log| last_error(&log));
-        return Err(io::Error::other(problem.unwrap_or_else(|| format!("runc ended with {status}"))));
-    }
-    if spec.mode == Mode::Trial {
-        return Ok(Started::Ended(0));
-    }
-    let pid = fs::read_to_string(dir.join(PID_FILE))?.trim().parse().map_err(io::Error::other)?;
-    // This command may fail after it has started the program, so a failure counts as an exit.
-    Ok(match runc(&["start"])?.wait() {
-        Ok(status) if status.success() => Started::Running(Pid::from_raw(pid)),
-        _ => Started::Ended(EXIT_NOT_STARTED),
-    })
+/// Exists only in process 1. Dropping it ends the container, completes the log, and deletes the writable root.
+struct Init {
+    spec: Spec,
+    log: Option<LogPipe>,
+    scratch: Option<Scratch>,
 }
 
-/// Otherwise every start would get the same pid, and a server would take an old pid file for that of a running copy.
-fn vary_pids() {
-    let micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_micros();
-    // Some kernels lack this file.
-    let _ = fs::write("/proc/sys/kernel/ns_last_pid", (100 + micros % 30_000).to_string());
-}
+impl Init {
+    fn new() -> io::Result<Self> {
+        let spec: Spec = serde_json::from_str(&env::var(SPEC_VARIABLE).map_err(io::Error::other)?)?;
+        process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        mounts::isolate().map_err(context("create a mount namespace"))?;
+        let log = LogPipe::open(&spec.container).map_err(context("create the pipe for its output"))?;
+        let scratch = spec.container.scratch.as_deref().map(Scratch::create).transpose()?;
+        Ok(Self { spec, log, scratch })
+    }
 
-fn last_error(log: &str) -> Option<String> {
-    let mut entries =
-        log.lines().rev().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
-    let entry = entries.find(|entry| entry["level"] == "error")?;
-    Some(entry["msg"].as_str()?.chars().take(MAX_ERROR_CHARS).collect())
-}
+    fn has_reaper(&self) -> bool {
+        self.scratch.is_none()
+    }
 
-/// Reaps processes until the program has exited. During a stop, the other processes may finish too.
-fn supervise(spec: &Spec, program: Pid) -> io::Result<u8> {
-    let stop_signal = Signal::try_from(signal_number(spec.stop_signal).as_raw())?;
-    // `nix` cannot name real-time signals.
-    let awaited: SigSet = Signal::iterator().collect();
-    let (mut code, mut is_stopping) = (None, false);
-    loop {
-        match process::wait(WaitOptions::NOHANG) {
-            Ok(Some((pid, status))) if pid.as_raw_nonzero().get() == program.as_raw() => {
-                code = Some(exit_code(ExitStatus::from_raw(status.as_raw())));
-                if !is_stopping {
-                    break;
+    /// An error means that the program has not run.
+    fn start(&self, argv: &[OsString]) -> io::Result<Started> {
+        let runc = Runc { program: &self.spec.container.runtime, container: "deployinator" };
+        let mut command = self.prepare(&runc, argv)?;
+        if let Some(log) = &self.log {
+            log.connect(&mut command)?;
+        }
+        let mut child = runc.spawn(command)?;
+        // Only now, because the program would inherit the mask. The kernel drops the signals that process 1 does not block.
+        let _ = SigSet::all().thread_block();
+        let program = match self.spec.mode {
+            Mode::Terminal => Some(Pid::from_raw(child.id().cast_signed())),
+            Mode::Trial => return Runc::check(child.wait()?).map(|()| Started::Ended(0)),
+            Mode::Streams if self.has_reaper() => match child.wait() {
+                // Unless it crashes, `runc exec` fails before the program runs.
+                Ok(status) if status.code().is_some_and(|code| code != GO_CRASH) => {
+                    Runc::check(status)?;
+                    Runc::pid().ok()
                 }
-                if spec.forwards_signals {
-                    // This fails if no process is left.
-                    let _ = kill(Pid::from_raw(-1), stop_signal);
-                }
+                _ => None,
+            },
+            Mode::Streams => {
+                Runc::check(child.wait()?)?;
+                let pid = Runc::pid()?;
+                let status = runc.spawn(runc.command(&["start"]))?.wait();
+                status.is_ok_and(|status| status.success()).then_some(pid)
             }
-            Ok(Some(_)) => (),
-            Ok(None) => {
-                let signal = awaited.wait()?;
+        };
+        // A failure after which the program may have run counts as its exit.
+        Ok(program.map_or(Started::Ended(EXIT_NOT_STARTED), Started::Running))
+    }
+
+    /// Creates the bundle and the reaper. Returns the command that creates the program's process.
+    fn prepare(&self, runc: &Runc<'_>, argv: &[OsString]) -> io::Result<Command> {
+        let spec = &self.spec;
+        let mut variables = env::vars()
+            .filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE_PREFIX)?.to_owned(), value)))
+            .collect();
+        let argv: Vec<String> = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        let libraries = if self.has_reaper() { reaper::libraries()? } else { Vec::new() };
+        let extra = libraries.iter().cloned().chain(bundle::redirect_notify(&mut variables)).collect();
+        let mounts = bundle::create(&spec.container, self.scratch.as_ref(), extra)?;
+        if self.has_reaper() {
+            reaper::start(runc, spec, &mounts, &libraries)?;
+        }
+        let program = configuration::program(spec, &argv, &variables);
+        let as_process_1 = || configuration::container(&spec.container, &mounts, &program);
+        match spec.mode {
+            // `runc exec` cannot check a program without running it, so this is a container of its own.
+            Mode::Trial => {
+                Runc { container: "deployinator-trial", ..*runc }.create(&["create"], &as_process_1())
+            }
+            Mode::Terminal if self.has_reaper() => runc.exec(&[], &program),
+            Mode::Streams if self.has_reaper() => runc.exec(&["--detach"], &program),
+            Mode::Terminal => runc.create(&["run"], &as_process_1()),
+            Mode::Streams => runc.create(&["create"], &as_process_1()),
+        }
+    }
+
+    /// Waits until the program has exited. During a stop, the other processes may finish too.
+    fn supervise(&mut self, program: Pid) -> io::Result<u8> {
+        let stop_signal = Signal::try_from(signal_number(self.spec.stop_signal).as_raw())?;
+        // `nix` cannot name real-time signals.
+        let signals = SignalFd::with_flags(&Signal::iterator().collect(), SfdFlags::SFD_NONBLOCK)?;
+        let mut is_stopping = false;
+        let code = loop {
+            while let Some(received) = signals.read_signal()? {
+                let signal = Signal::try_from(received.ssi_signo.cast_signed())?;
                 is_stopping |= signal == stop_signal;
-                if spec.forwards_signals && code.is_none() && signal != Signal::SIGCHLD {
+                // Init's own writes to the log can cause SIGXFSZ.
+                if self.spec.forwards_signals && !matches!(signal, Signal::SIGCHLD | Signal::SIGXFSZ) {
                     let _ = kill(program, signal);
                 }
             }
-            Err(_) => break,
+            if let Some(code) = reap(program) {
+                break code;
+            }
+            self.copy_output(Some(&signals), None)?;
+        };
+        // The signal that ended the program may have reached init only just now.
+        while let Ok(Some(received)) = signals.read_signal() {
+            is_stopping |= received.ssi_signo == stop_signal as u32;
+        }
+        if is_stopping && self.has_reaper() {
+            if self.spec.forwards_signals {
+                let _ = kill(ALL_PROCESSES, stop_signal);
+            }
+            // Init and the reaper stay.
+            while processes::all().is_ok_and(|alive| alive.len() > 2) {
+                self.copy_output(None, Some(&STOP_POLL_INTERVAL))?;
+            }
+        }
+        Ok(code)
+    }
+
+    /// Waits for output, a signal or the timeout. Copies only one chunk, so that endless output cannot delay a signal.
+    fn copy_output(&mut self, signals: Option<&SignalFd>, timeout: Option<&Timespec>) -> io::Result<()> {
+        let mut sources = Vec::new();
+        sources.extend(signals.map(|signals| PollFd::new(signals, PollFlags::IN)));
+        sources.extend(self.log.as_ref().map(|log| PollFd::new(log, PollFlags::IN)));
+        retry_on_intr(|| poll(&mut sources, timeout))?;
+        if let Some(log) = &mut self.log {
+            log.copy();
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Init {
+    fn drop(&mut self) {
+        // Nothing may write to the pipe or the root while the fields are dropped.
+        let _ = kill(ALL_PROCESSES, Signal::SIGKILL);
+        while retry_on_intr(|| process::wait(WaitOptions::empty())).is_ok() {}
+    }
+}
+
+/// Reaps exited children. Returns the program's exit code if it is among them.
+fn reap(program: Pid) -> Option<u8> {
+    while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
+        if pid.as_raw_nonzero().get() == program.as_raw() {
+            return Some(exit_code(ExitStatus::from_raw(status.as_raw())));
         }
     }
-    Ok(code.unwrap_or(EXIT_NOT_STARTED))
+    None
 }
 
 /// Process 1 cannot kill itself, so a signal is reported as a shell does.

@@ -70,7 +70,11 @@ async fn event_loop(dir: &Path) -> io::Result<()> {
         Err(error) => record.not_started = Some(error.to_string()),
     }
     group.iter().for_each(Group::remove);
-    run.save(&record)
+    let saved = run.save(&record);
+    if let Some(removal) = exec::remove_root(&request.launch) {
+        let _ = removal.join();
+    }
+    saved
 }
 
 fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {

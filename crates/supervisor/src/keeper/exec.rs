@@ -12,6 +12,7 @@ use std::{
         unix::{fs::fchown, process::CommandExt},
     },
     process::{Command, Stdio},
+    thread::{self, JoinHandle},
 };
 
 use ports::{
@@ -71,8 +72,11 @@ pub(super) fn start(
     };
     drop((cgroup_guard, limits_guard));
     let spawned = spawned.map(|(pid, starting)| starting.map_or(Ok(()), Starting::wait).map(|()| pid));
+    // A container's reaper does not count.
+    let reapers = u64::from(launch.manner.container.as_ref().is_some_and(|it| it.scratch.is_none()));
+    let after_start = Limits { processes: limits.processes.map(|max| max + reapers), ..*limits };
     if let Some(group) = group.filter(|_| cgroup_limits_pids)
-        && let Err(error) = group.limit(limits)
+        && let Err(error) = group.limit(&after_start)
     {
         tracing::warn!(%error, "failed to restore the cgroup's limits after the supervisor left it");
     }
@@ -93,6 +97,18 @@ pub(super) fn start(
         }
         Reply::fault(&attempted, &e)
     })
+}
+
+/// Deletes the writable root of a container whose init was killed. A thread does so, because it may be large.
+pub(super) fn remove_root(launch: &Launch) -> Option<JoinHandle<()>> {
+    let dir = launch.manner.container.as_ref()?.scratch.clone()?;
+    let remove = move || {
+        if let Err(error) = container::remove_unused_roots(&dir) {
+            tracing::warn!(%error, "failed to delete a container's files");
+        }
+    };
+    // Without a thread, the agent or the next start deletes it.
+    thread::Builder::new().spawn(remove).ok()
 }
 
 /// Creates the program's cgroup, and enters it until the guard is dropped.

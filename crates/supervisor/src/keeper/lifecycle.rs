@@ -11,7 +11,10 @@ use ports::{
 };
 use rustix::process::{Signal, WaitOptions, WaitStatus};
 
-use super::state::{Event, Keeper};
+use super::{
+    exec,
+    state::{Event, Keeper},
+};
 use crate::{logs::Writer, protocol::Reply, record::Stage};
 
 /// How often to check for remaining processes during a stop.
@@ -65,6 +68,9 @@ impl Keeper {
     /// Handles the exit of a main process. The remaining processes are stopped too, so that no partial service keeps running.
     async fn on_exit(&mut self, writer: Writer, exit: Exit) {
         tracing::info!(?writer, ?exit, "ended");
+        if let Some(run) = self.run(writer) {
+            exec::remove_root(&run.launch);
+        }
         // Trim the log once more before closing it.
         self.poll_logs();
         let slot = self.slot_mut(writer);
