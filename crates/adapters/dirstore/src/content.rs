@@ -73,7 +73,7 @@ pub(crate) fn migrates(
         Target::Service if has("oci-layout") => {
             "is an OCI layout, which cannot be packed, or read in place; push it from a machine that has it, or put it in a bucket as a .tar"
         }
-        Target::Service if has("etc/passwd") && has("proc") => {
+        Target::Service if [".dockerenv", "etc/passwd", "etc/os-release", "bin/sh"].into_iter().any(has) => {
             "looks like a root file system, as from `docker export`; push the output of `docker save` instead"
         }
         Target::Service if has(manifest::FILE) => {
@@ -135,6 +135,7 @@ mod tests {
     fn a_release_has_an_executable_bin_serve() {
         for (entries, problem) in [
             (vec![], "has no bin/serve"),
+            (vec![file("etc/passwd", false)], "looks like a root file system"),
             (vec![file("serve", true)], "has no bin/serve"),
             (vec![file("bin/serve", false)], "bin/serve is not executable"),
             (vec![entry("bin/serve", Kind::Directory)], "bin/serve is a directory"),

@@ -103,10 +103,29 @@ impl Config {
         Ok(self)
     }
 
-    /// The program and arguments that run `command`, or else the image's own command. `entrypoint` replaces the image's.
-    ///
-    /// A command replaces `CMD`, as with Docker. An entry point without `CMD` is the application itself, and one in shell
-    /// form ignores its arguments, so a command replaces these too.
+    /// The program and arguments that Docker runs. `command` replaces `CMD`. `entrypoint` replaces the image's, and
+    /// discards its `CMD`.
+    #[must_use]
+    pub fn docker_argv(&self, entrypoint: Option<&[String]>, command: Option<&[String]>) -> Vec<String> {
+        match entrypoint {
+            Some(entrypoint) => [entrypoint, command.unwrap_or_default()].concat(),
+            None => [&self.entrypoint[..], command.unwrap_or(&self.cmd)].concat(),
+        }
+    }
+
+    /// Whether the entry point is in shell form, and never refers to its arguments.
+    #[must_use]
+    pub fn ignores_arguments(&self) -> bool {
+        let [shell, .., flag, script] = &self.entrypoint[..] else { return false };
+        let is_argument = |name: &str| {
+            name.trim_start_matches('{').starts_with(|first: char| matches!(first, '@' | '*' | '0'..='9'))
+        };
+        let is_shell = matches!(shell.rsplit('/').next(), Some("sh" | "ash" | "bash" | "dash"));
+        is_shell && flag == "-c" && !script.split('$').skip(1).any(is_argument)
+    }
+
+    /// Like [`Self::docker_argv`], for a service without the key `container`. A command also replaces an entry point that
+    /// has no `CMD` or is in shell form, and `entrypoint` keeps `CMD`.
     #[must_use]
     pub fn argv(&self, entrypoint: Option<&[String]>, command: Option<&[String]>) -> Vec<String> {
         let is_shell_form = matches!(&self.entrypoint[..], [_, flag, _] if flag == "-c");

@@ -182,7 +182,7 @@ impl Store<'_> {
             // Older tools name a layer by the hash of its uncompressed content, or by no hash.
             false => self.file(name, None),
         };
-        let layers = images[0].layers.iter().map(layer).collect::<Result<_, _>>()?;
+        let layers = images[0].layers.iter().map(layer).collect::<Result<_, _>>().map_err(incomplete)?;
         Ok((parse(&named(&images[0].config)?, "configuration")?, layers))
     }
 
@@ -202,7 +202,12 @@ impl Store<'_> {
         let manifests = self.manifests(with_tag(listed, selection, tags, name)?)?;
         let descriptor = for_platform(&manifests, &selection.platform)?;
         let manifest: ImageManifest = parse(&self.blob(descriptor)?, "manifest")?;
-        let layers = manifest.layers().iter().map(|layer| self.blob(layer)).collect::<Result<_, _>>()?;
+        let layers = manifest
+            .layers()
+            .iter()
+            .map(|layer| self.blob(layer))
+            .collect::<Result<_, _>>()
+            .map_err(incomplete)?;
         Ok((parse(&self.blob(manifest.config())?, "configuration")?, layers))
     }
 
@@ -245,6 +250,16 @@ impl Store<'_> {
             Some(path) => Ok(Blob { path, digest: digest.map(str::to_owned) }),
             None => invalid(format!("{name:?} is missing from it")),
         }
+    }
+}
+
+/// `docker save` succeeds without the layers that Docker has only in unpacked form.
+fn incomplete(error: Error) -> Error {
+    match error {
+        Error::Invalid(problem) => {
+            Error::Invalid(format!("{problem}; pull or build the image again, and then save it"))
+        }
+        Error::Io { .. } => error,
     }
 }
 

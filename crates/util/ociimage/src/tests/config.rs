@@ -42,6 +42,31 @@ fn a_command_replaces_cmd_or_else_the_entry_point() {
 }
 
 #[test]
+fn docker_argv_keeps_entry_point() {
+    for cmd in ["", "serve"] {
+        let config = Config { entrypoint: words("wrap"), cmd: words(cmd), ..Config::default() };
+        assert_eq!(config.docker_argv(None, None), [words("wrap"), words(cmd)].concat());
+        assert_eq!(config.docker_argv(None, Some(&words("migrate"))), words("wrap migrate"));
+        assert_eq!(config.docker_argv(Some(&words("env")), None), words("env"));
+        assert_eq!(config.docker_argv(Some(&[]), Some(&words("migrate"))), words("migrate"));
+    }
+}
+
+#[test]
+fn only_shell_form_ignores_arguments() {
+    for (entrypoint, expected) in [
+        ("/bin/sh -c app:$PORT", true),
+        ("bash -o pipefail -c app", true),
+        ("sh -c ${@}", false),
+        ("sh -c", false),
+        ("nginx -c file", false),
+    ] {
+        let config = Config { entrypoint: words(entrypoint), ..Config::default() };
+        assert_eq!(config.ignores_arguments(), expected, "{entrypoint}");
+    }
+}
+
+#[test]
 fn a_user_is_found_in_the_images_own_files() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("etc")).unwrap();

@@ -69,7 +69,7 @@ fn a_blob_must_exist_inside_the_layout_and_match_its_digest() {
     let problem = || open(&layout, None, "linux/amd64").unwrap_err();
     let layer = open(&layout, None, "linux/amd64").unwrap().layers.remove(0);
     fs::rename(&layer.path, &outside).unwrap();
-    assert!(problem().contains("is missing from it"));
+    assert!(problem().contains("is missing from it; pull or build the image again"));
     symlink(&outside, &layer.path).unwrap();
     assert!(problem().contains("is missing from it"));
 
