@@ -2,7 +2,7 @@
 //!
 //! Anonymous and shared memory count. Cached files do not, because the kernel drops them when memory is short.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{fs, path::Path};
 
 use crate::{cgroup, processes};
 
@@ -12,7 +12,9 @@ use crate::{cgroup, processes};
 #[must_use]
 pub fn of_instance(pid: u32) -> Option<u64> {
     let in_cgroup = cgroup::of_service(pid).and_then(|dir| of_cgroup(&dir));
-    in_cgroup.or_else(|| members(pid)?.into_iter().filter_map(of_process).reduce(u64::saturating_add))
+    in_cgroup.or_else(|| {
+        processes::instance_processes(pid)?.into_iter().filter_map(of_process).reduce(u64::saturating_add)
+    })
 }
 
 fn of_cgroup(dir: &Path) -> Option<u64> {
@@ -34,27 +36,6 @@ fn sum_fields(file: impl AsRef<Path>, names: [&str; 2]) -> Option<u64> {
         line.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
     names.into_iter().map(value).sum()
-}
-
-/// The main process, the orphans that its keeper has adopted, and their descendants.
-fn members(pid: u32) -> Option<BTreeSet<u32>> {
-    let main = processes::stat(pid).ok()??;
-    let mut pending = vec![pid];
-    // The keeper leads the session. After its death, the parent's other children are unrelated.
-    if main.parent == main.session {
-        let siblings = processes::children(main.parent).unwrap_or_default();
-        let siblings = siblings.into_iter().filter_map(|pid| processes::stat(pid).ok()?);
-        // Another group in the keeper's session is a migration.
-        let orphans = siblings.filter(|other| other.group == main.group || other.session != main.session);
-        pending.extend(orphans.map(|orphan| orphan.pid));
-    }
-    let mut found = BTreeSet::new();
-    while let Some(pid) = pending.pop() {
-        if found.insert(pid) {
-            pending.extend(processes::children(pid).unwrap_or_default());
-        }
-    }
-    Some(found)
 }
 
 #[cfg(test)]

@@ -132,6 +132,28 @@ pub(crate) fn children(pid: u32) -> io::Result<Vec<u32>> {
     Ok(found)
 }
 
+/// An instance's main process, the orphans that its keeper has adopted, and their descendants.
+#[must_use]
+pub fn instance_processes(pid: u32) -> Option<BTreeSet<u32>> {
+    let main = stat(pid).ok()??;
+    let mut pending = vec![pid];
+    // The keeper leads the session. After its death, the parent's other children are unrelated.
+    if main.parent == main.session {
+        let siblings = children(main.parent).unwrap_or_default();
+        let siblings = siblings.into_iter().filter_map(|pid| stat(pid).ok()?);
+        // Another group in the keeper's session is a migration.
+        let orphans = siblings.filter(|other| other.group == main.group || other.session != main.session);
+        pending.extend(orphans.map(|orphan| orphan.pid));
+    }
+    let mut found = BTreeSet::new();
+    while let Some(pid) = pending.pop() {
+        if found.insert(pid) {
+            pending.extend(children(pid).unwrap_or_default());
+        }
+    }
+    Some(found)
+}
+
 /// Maps the errors for an exited process or thread to `None`.
 fn none_if_exited<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {

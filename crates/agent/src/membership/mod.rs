@@ -8,5 +8,6 @@ pub(crate) mod handle;
 pub(crate) mod join;
 pub(crate) mod local_view;
 mod memory_use;
+mod open_ports;
 pub(crate) mod recovery;
 pub(crate) mod status_reports;

@@ -5,6 +5,8 @@ use model::{
     planner::{Hold, Why},
 };
 
+use super::image_advice;
+
 /// The text by which the host state machine reports a missed deadline.
 const DEADLINE_MARKER: &str = "deadline of ";
 
@@ -135,13 +137,13 @@ fn staged_secrets(rollout: &Rollout) -> String {
 
 /// Explains how to deploy a quarantined release after all.
 fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
-    let fix = "fix the release and push it again; this one is quarantined";
+    let remedy = image_advice::remedy(rollout);
+    let fix = match &remedy {
+        Some(remedy) => format!("{remedy}. Then push again; this release is quarantined"),
+        None => "fix the release and push it again; this one is quarantined".to_owned(),
+    };
     let timed_out = |(_, failure): &(_, Failure)| {
         failure.phase == PhaseKind::Probing && failure.reason.contains(DEADLINE_MARKER)
-    };
-    let is_read_only = |(_, failure): &(_, Failure)| {
-        rollout.target.as_ref().is_some_and(|it| it.id.is_image())
-            && failure.tail.to_lowercase().contains("read-only file system")
     };
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift =
@@ -164,15 +166,11 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
                 "{fix}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"
             );
         }
-        _ if rollout.failures.iter().any(is_read_only) => {
-            return format!(
-                "an image is read-only: list the folders that it writes to under writable in deployinator.toml; then {fix}"
-            );
-        }
-        _ => return fix.to_owned(),
+        _ => return fix,
     };
-    format!(
-        "if it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
-         `--policy FILE`; otherwise {fix}"
-    )
+    let wait = format!(
+        "it only needs more time: set {key} higher in a policy file, lift the quarantine with {lift}, and push it again with \
+         `--policy FILE`"
+    );
+    if remedy.is_some() { format!("{fix}. If {wait}") } else { format!("if {wait}; otherwise {fix}") }
 }

@@ -6,8 +6,8 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use super::{
-    capacity::{number, with_descendants},
-    listeners::all_listeners,
+    capacity::with_descendants,
+    listeners::{all_listeners, open_sockets, parent},
 };
 
 /// Describes the difference if the processes `new` and their descendants listen on fewer ports than `old`.
@@ -28,15 +28,9 @@ pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[
 
 fn sockets_of(pids: BTreeSet<u32>) -> BTreeSet<u64> {
     // Start at the keepers, which adopt a process that has become a daemon.
-    let parent = |pid| number(Path::new(&format!("/proc/{pid}/status")), "PPid:")?.try_into().ok();
     let is_keeper = |pid: &u32| {
         fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("\0keeper\0--dir\0"))
     };
     let roots = pids.into_iter().map(|pid| parent(pid).filter(is_keeper).unwrap_or(pid)).collect();
-    let all = with_descendants(Path::new("/proc"), roots).into_iter();
-    let files = all.filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten().flatten();
-    let inode = |file: fs::DirEntry| {
-        fs::read_link(file.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-    };
-    files.filter_map(inode).collect()
+    open_sockets(with_descendants(Path::new("/proc"), roots))
 }

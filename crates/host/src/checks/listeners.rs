@@ -1,9 +1,12 @@
 //! Finds the listeners on a service's ports in `/proc`.
 
-use std::{fmt, fs, io, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, fmt, fs, io, iter, net::SocketAddr, path::Path};
 
+use model::ServiceName;
 use supervisor::table_address as address;
 use tokio::net::TcpSocket;
+
+use super::capacity::number;
 
 /// A socket that accepts connections.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub(crate) struct Listener {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) pid: u32,
-    name: String,
+    pub(super) name: String,
 }
 
 impl fmt::Display for Listener {
@@ -34,6 +37,12 @@ impl fmt::Display for Listener {
 }
 
 impl Listener {
+    /// The service that the owner belongs to. Ancestors count, because nginx and php-fpm overwrite their environment.
+    pub(super) fn service(&self) -> Option<ServiceName> {
+        let mut ancestors = iter::successors(Some(self.owner.as_ref()?.pid), |pid| parent(*pid));
+        ancestors.find_map(|pid| variable(pid, "DEPLOYINATOR_SERVICE"))?.parse().ok()
+    }
+
     /// Whether the socket may be passed to the service when it starts: by a keeper below the directory `keepers` if the
     /// service has a held socket, otherwise by systemd. Only root can see the sockets of those processes.
     pub(crate) fn is_passed_to_service(&self, keepers: Option<&Path>) -> bool {
@@ -71,6 +80,24 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
 pub(super) fn all_listeners() -> impl Iterator<Item = Listener> {
     let tables = ["tcp", "tcp6"].map(|name| fs::File::open(format!("/proc/self/net/{name}")));
     tables.into_iter().flatten().flat_map(|table| listeners(io::BufReader::new(table)))
+}
+
+/// The inodes of the sockets that these processes have open.
+pub(super) fn open_sockets(pids: impl IntoIterator<Item = u32>) -> BTreeSet<u64> {
+    let folders = pids.into_iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok());
+    let inode = |file: fs::DirEntry| {
+        fs::read_link(file.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    folders.flatten().flatten().filter_map(inode).collect()
+}
+
+pub(super) fn parent(pid: u32) -> Option<u32> {
+    number(Path::new(&format!("/proc/{pid}/status")), "PPid:")?.try_into().ok()
+}
+
+/// Such as "port 80" or "ports 80, 443".
+pub(super) fn named_ports(ports: &BTreeSet<u16>) -> String {
+    format!("{} {}", if ports.len() == 1 { "port" } else { "ports" }, model::secrets::list(ports))
 }
 
 /// Reads a variable from a process's initial environment.

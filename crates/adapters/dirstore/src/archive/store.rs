@@ -60,6 +60,15 @@ impl Archives {
         &self.directories
     }
 
+    /// The configuration of an image that is staged, or was uploaded or fetched to this host. Blocks.
+    #[must_use]
+    pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
+        let copies = self.fetches.all_finished();
+        let unstaged = copies.iter().filter(|it| it.listing.id() == *release).map(|it| it.folder.0.clone());
+        let staged = self.directories.release_dir.root_of(release);
+        unstaged.chain([staged]).find_map(|root| ociimage::Config::read(&root).ok())
+    }
+
     /// Fetches an archive, or joins a running fetch. Staging, which passes `progress`, bypasses the concurrency limit.
     async fn fetch(&self, source: &str, progress: Option<&Progress>) -> FetchResult {
         let archive = Archive::read(source).map_err(|why| Arc::new(StoreError::InvalidRelease(why)))?;

@@ -1,0 +1,123 @@
+//! Recognises the failures of an image that would have run under Docker.
+
+use std::collections::BTreeSet;
+
+use config::{Definition, FIRST_UNPRIVILEGED_PORT};
+use host::checks::open_ports::ELSEWHERE_MARKER;
+use model::fleet::Rollout;
+
+/// Says what to change, if the rollout's image has failed for a known cause.
+pub(super) fn remedy(rollout: &Rollout) -> Option<String> {
+    let service = &rollout.service;
+    let release = rollout.target.as_ref().filter(|release| release.id.is_image())?;
+    let is_container = Definition::of(release, service, &BTreeSet::new()).is_ok_and(|it| it.container);
+    rollout.failures.iter().find_map(|(_, failure)| {
+        let output = failure.tail.to_lowercase();
+        let files =
+            output.contains("read-only file system").then(|| files_remedy(service.as_str(), is_container));
+        let remedies: Vec<_> = port_remedy(&failure.reason, &output).into_iter().chain(files).collect();
+        (!remedies.is_empty()).then(|| remedies.join(". Also, "))
+    })
+}
+
+/// The output does not tell data from a cache, so this never suggests `writable`.
+fn files_remedy(service: &str, is_container: bool) -> String {
+    if is_container {
+        return "the host's files are read-only in an image, except for mounts with :rw: write to another folder, \
+                and list it under persistent if it holds data"
+            .to_owned();
+    }
+    format!(
+        "the image's files are read-only: add container = {{}} to [service.{service}] in deployinator.toml, and list \
+         each folder with data under persistent, because other changes are lost at each start"
+    )
+}
+
+/// `output` is in lower case.
+fn port_remedy(reason: &str, output: &str) -> Option<String> {
+    let cause = if is_bind_denied(output) {
+        format!("an image cannot listen on port 80, or any other below {FIRST_UNPRIVILEGED_PORT}")
+    } else if output.lines().any(is_port_in_use) {
+        return Some(
+            "a port is in use, because images share the host's network: make the image listen on PORT, and use \
+             Unix sockets between its own programs"
+                .to_owned(),
+        );
+    } else if reason.contains(ELSEWHERE_MARKER) {
+        "no port is mapped".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("{cause}: make the image listen on PORT, the environment variable, at the address 0.0.0.0"))
+}
+
+fn is_port_in_use(line: &str) -> bool {
+    (line.contains("address already in use") || line.contains("address in use")) && !names_unix_socket(line)
+}
+
+fn is_bind_denied(output: &str) -> bool {
+    let lines: Vec<&str> = output.lines().collect();
+    lines.iter().enumerate().any(|(index, line)| {
+        // Python prints the call above the error, and may underline it.
+        let follows_bind = lines[index.saturating_sub(2)..index].iter().any(|it| it.contains(".bind("));
+        let is_bind = follows_bind || has_word(line, &["bind", "bindexception", "listen"]);
+        // Gunicorn and Django have their own words for it.
+        (is_bind && line.contains("permission denied") && !names_unix_socket(line))
+            || (line.contains("can't connect to (") && line.contains(", 80)"))
+            || line.contains("permission to access that port")
+    })
+}
+
+fn names_unix_socket(line: &str) -> bool {
+    has_word(line, &["unix", "sock"])
+}
+
+fn has_word(line: &str, words: &[&str]) -> bool {
+    line.split(|it: char| !it.is_alphanumeric() && it != '_').any(|word| words.contains(&word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denied_port_is_recognised() {
+        for output in [
+            "nginx: [emerg] bind() to 0.0.0.0:80 failed (13: Permission denied)",
+            "(13)Permission denied: AH00072: make_sock: could not bind to address [::]:80",
+            "Error: listen EACCES: permission denied 0.0.0.0:80",
+            "    sock.bind(address)\n    ~~~~~~~~~^^^^^^^^^\nPermissionError: [Errno 13] Permission denied",
+            "[Errno 13] error while attempting to bind on address ('0.0.0.0', 80): permission denied",
+            "[ERROR] Can't connect to ('0.0.0.0', 80)",
+            "Error: You don't have permission to access that port.",
+            "listen tcp :80: bind: permission denied",
+            "java.net.BindException: Permission denied",
+        ] {
+            let remedy = port_remedy("exited", &output.to_lowercase()).expect(output);
+            assert!(remedy.contains("port 80") && remedy.contains("listen on PORT"), "{remedy}");
+        }
+    }
+
+    #[test]
+    fn denied_file_gets_no_port_advice() {
+        for output in [
+            "bind() to unix:/run/nginx failed (13: permission denied)",
+            "error: listen eacces: permission denied /run/app.sock",
+            "listen on 8080\nopen /app/bindings.js: permission denied",
+        ] {
+            assert_eq!(port_remedy("exited", output), None, "{output}");
+        }
+    }
+
+    #[test]
+    fn used_port_is_recognised() {
+        let remedy = port_remedy("exited", "listen eaddrinuse: address already in use :::3000").unwrap();
+        assert!(remedy.starts_with("a port is in use"), "{remedy}");
+    }
+
+    #[test]
+    fn container_key_is_suggested_only_if_missing() {
+        assert!(files_remedy("web", false).contains("container = {}"));
+        assert!(!files_remedy("web", true).contains("container"));
+    }
+}
