@@ -2,6 +2,7 @@
 
 use std::{
     env, fs,
+    net::Ipv4Addr,
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
     process::{Child, Command, Stdio},
@@ -67,6 +68,11 @@ pub(crate) struct Internet {
 impl Internet {
     /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy and runc.
     pub(crate) async fn start(user: &Workstation, front: usize) -> Result<Self> {
+        Self::with_lifetime(user, front, Duration::from_secs(90 * 86_400)).await
+    }
+
+    /// Like [`Self::start`], with certificates that are valid for `lifetime`.
+    pub(crate) async fn with_lifetime(user: &Workstation, front: usize, lifetime: Duration) -> Result<Self> {
         let path = |name: &str| user.home.join(name).display().to_string();
         point_to(user, &[front])?;
         net::run(&["mount", "--bind", &path("hosts"), "/etc/hosts"])?;
@@ -99,11 +105,14 @@ impl Internet {
         let config = json!({ "pebble": {
             "listenAddress": format!("{}:14000", net::US), "managementListenAddress": format!("{}:15000", net::US),
             "certificate": certificate, "privateKey": key, "httpPort": 80, "tlsPort": 443,
+            "certificateValidityPeriod": lifetime.as_secs(),
         }});
         fs::write(path("pebble.json"), config.to_string())?;
         let mut pebble = Command::new("pebble");
         pebble.args(["-config", &path("pebble.json")]).env_clear().stdout(Stdio::null());
         pebble.env("PATH", "/usr/bin").env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
+        // Each renewal must pass a challenge.
+        pebble.env("PEBBLE_AUTHZREUSE", "0");
         let internet =
             Self { pebble: pebble.spawn().context("start pebble")?, root: user.home.join(ROOT_CERTIFICATE) };
         let url = format!("https://{}:15000/roots/0", net::US);
@@ -153,11 +162,13 @@ impl Drop for Internet {
 
 /// Sets the DNS records of [`DOMAIN`] to the hosts with these indexes.
 pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
+    point_to_addresses(user, &hosts.iter().map(|host| user.hosts[*host].address).collect::<Vec<_>>())
+}
+
+pub(crate) fn point_to_addresses(user: &Workstation, addresses: &[Ipv4Addr]) -> Result<()> {
     let mut records = format!("127.0.0.1 localhost\n{} {ASTRAY}\n", net::US);
     records.extend(
-        hosts
-            .iter()
-            .map(|host| format!("{} {DOMAIN} www.{DOMAIN} blog.example.com\n", user.hosts[*host].address)),
+        addresses.iter().map(|address| format!("{address} {DOMAIN} www.{DOMAIN} blog.example.com\n")),
     );
     fs::write(user.home.join("hosts"), records).context("write the DNS records")
 }

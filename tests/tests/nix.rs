@@ -231,3 +231,24 @@ async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_t
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn store_paths_share_their_assets() -> Result<()> {
+    let nixery = Home(Nixery::new());
+    let stage = formed(&nixery, 1).await?;
+    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let mut folders = Vec::new();
+    for name in ["one", "two"] {
+        let script = format!(
+            "mkdir $out/assets; echo {name} > $out/assets/{name}.js\n\
+             echo 'version = 1\nservice.web.assets = \"assets\"' > $out/deployinator.toml"
+        );
+        let path = nixery.offer(&Recipe { script, ..recipe(&nixery.path("runs"))? });
+        let push = stage.push(&path, policy()).await?;
+        assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+        folders.push(stage.fleet.agents[0].state.join("current/web/assets").canonicalize()?);
+    }
+    assert_eq!(fs::read_to_string(folders[0].join("two.js"))?, "two\n");
+    assert_eq!(fs::read_to_string(folders[1].join("one.js"))?, "one\n");
+    Ok(())
+}

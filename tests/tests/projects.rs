@@ -89,7 +89,7 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
 
     wiki.expect("push . --rename-from shop --wait", 0, &[]).await?;
     shop.expect("restart", 5, &["belongs to the application wiki"]).await?;
-    wiki.expect("rollback --wait", 0, &[]).await?;
+    wiki.expect("rollback --wait", 0, &["is named shop again"]).await?;
     shop.expect("restart", 0, &[]).await.map(drop)
 }
 

@@ -157,6 +157,18 @@ impl ServiceStatus {
 }
 
 impl HostStatus {
+    /// Whether the service is healthy here, but its balancer does not use it. The service's output cannot explain that.
+    #[must_use]
+    pub fn awaits_balancer(&self) -> bool {
+        let Some(health) = &self.health else { return false };
+        let is_healthy = health.up() == health.instances.len()
+            && !health.crash_loop
+            && health.ready != Some(false)
+            && health.probe.as_ref().is_none_or(|probe| probe.passed);
+        // Agents of all releases report the balancer's state only as text.
+        is_healthy && (health.standing() == "initial" || health.standing().starts_with("it gets no requests"))
+    }
+
     fn serves(&self) -> bool {
         let is_looping = self.health.as_ref().is_some_and(|health| health.crash_loop);
         self.availability() == Availability::In && self.silent_ms.is_none() && !is_looping

@@ -4,7 +4,7 @@ mod folders;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use model::{
     ServiceName,
@@ -149,7 +149,7 @@ impl Application {
             );
         }
         root.finish(|key| {
-            let is_service_key = ["command", "port", "probe"].contains(&key);
+            let is_service_key = ["assets", "command", "container", "port", "probe"].contains(&key);
             is_service_key.then(|| "belongs in a [service.NAME] table".to_owned())
         });
         let application = tasks.map(|tasks| Self { tasks, services, record });
@@ -196,6 +196,7 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let sink = section.sink();
     let command = section.read("command", defined_command).optional();
     let entrypoint = section.read("entrypoint", entrypoint).optional();
+    let container = container(section);
     let port = section.read("port", port).optional();
     let probe = section.optional_section("probe").map(fragment::service::probe);
     let probe = resolve::optional(probe, |probe| resolve::probe(probe, sink));
@@ -207,10 +208,14 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let kill_mode = section.read("kill_mode", one_of(ports::supervisor::KillMode::ALL)).optional();
     let limits = resolve::limits(programs::limits(section.section("limits")));
     let soak = section.read("soak", duration(Duration::ZERO..=MAX_SOAK)).or(Duration::ZERO);
+    let assets = section.read("assets", folders::assets).optional();
     let (writable, persistent) = folders::read(section)?;
-    Some(Definition {
+    let (container, unused_ports) = container?;
+    let definition = Definition {
         command: command?,
         entrypoint: entrypoint?,
+        container,
+        unused_ports,
         port: port?,
         instances: instances?,
         instances_at_once: instances_at_once?,
@@ -222,9 +227,40 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
         limits: limits?,
         // The API carries milliseconds.
         soak: Duration::from_millis(soak?.as_millis() as u64),
-        writable,
+        // Such a folder would carry changes from one start to the next.
+        writable: if container { Vec::new() } else { writable },
         persistent,
-    })
+        assets: assets?,
+    };
+    if let Some(problem) = definition.assets_conflict(Path::to_owned) {
+        section.report_key("assets", problem);
+        return None;
+    }
+    Some(definition)
+}
+
+/// Returns whether the table is present, and its `unused_ports`.
+fn container(section: &mut Section<'_>) -> Option<(bool, Vec<u16>)> {
+    if !section.has_table("container") {
+        let refuse = |value: &Value| {
+            Err(format!("must be a table, not {}; write container = {{}}, or remove the key", kind(value)))
+        };
+        return section.read("container", refuse).or((false, Vec::new()));
+    }
+    let mut table = section.section("container");
+    let unused_ports = table.read("unused_ports", port_list).or(Vec::new());
+    table.finish(|key| {
+        let text = "no port is mapped; write container = {}, set port beside it, and make the program listen on PORT";
+        ["port", "ports"].contains(&key).then(|| text.to_owned())
+    });
+    Some((true, unused_ports?))
+}
+
+fn port_list(value: &Value) -> Result<Vec<u16>, String> {
+    match value {
+        Value::Array(items) => items.iter().map(|item| number(1..=u16::MAX)(item)).collect(),
+        other => Err(format!("must be a list of ports, such as [9000], not {}", kind(other))),
+    }
 }
 
 fn defined_command(value: &Value) -> Result<Vec<String>, String> {

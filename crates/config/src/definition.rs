@@ -1,6 +1,10 @@
 //! A release's definition of one service, and how it combines with a host's settings. The host's values win.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use model::{Release, ServiceName, definition::Keys};
 use ports::{
@@ -20,6 +24,10 @@ pub struct Definition {
     pub command: Option<Vec<String>>,
     /// Replaces an image's entry point. May be empty.
     pub entrypoint: Option<Vec<String>>,
+    /// The image runs as under Docker: each start gets a writable copy of its files. `writable` is then empty.
+    pub container: bool,
+    /// `container.unused_ports`: ports that the image exposes, but does not listen on.
+    pub unused_ports: Vec<u16>,
     pub port: Option<u16>,
     pub instances: Option<u16>,
     pub instances_at_once: Option<u16>,
@@ -34,6 +42,8 @@ pub struct Definition {
     pub writable: Vec<PathBuf>,
     /// Folders that all releases share.
     pub persistent: Vec<PathBuf>,
+    /// A read-only folder of files with hashed names, to which hosts add those of the service's other releases.
+    pub assets: Option<PathBuf>,
 }
 
 impl Definition {
@@ -50,7 +60,11 @@ impl Definition {
     /// Why only an image can have this definition.
     #[must_use]
     pub fn needs_image(&self) -> Option<String> {
-        let absolute = self.writable.iter().chain(&self.persistent).find(|folder| folder.is_absolute());
+        if self.container {
+            return Some("container is only for container images; push an image, such as docker-daemon:NAME, or remove the key".into());
+        }
+        let mut folders = self.writable.iter().chain(&self.persistent).chain(&self.assets);
+        let absolute = folders.find(|folder| folder.is_absolute());
         let folder = absolute.map(|folder| {
             format!(
                 "{} is not inside the release; name a folder such as \"tmp\", without a leading `/`",
@@ -87,10 +101,23 @@ impl Definition {
         }
     }
 
-    /// Whether the service writes below the release's root.
+    /// Why `assets` cannot be combined with the other folders. `resolve` gives all spellings of a folder the same path.
+    pub fn assets_conflict(&self, resolve: impl Fn(&Path) -> PathBuf) -> Option<String> {
+        let assets = resolve(self.assets.as_ref()?);
+        let other = self.writable.iter().chain(&self.persistent).find(|other| {
+            let other = resolve(other);
+            other.starts_with(&assets) || assets.starts_with(&other)
+        })?;
+        Some(format!(
+            "overlaps {}, to which the service can write; name folders that do not contain each other",
+            other.display()
+        ))
+    }
+
+    /// Whether the service or its host adds files below the release's root.
     #[must_use]
     pub fn has_folders(&self) -> bool {
-        !self.writable.is_empty() || !self.persistent.is_empty()
+        !self.writable.is_empty() || !self.persistent.is_empty() || self.assets.is_some()
     }
 }
 

@@ -119,6 +119,11 @@ impl<'a> Section<'a> {
         self.entries.iter().flat_map(names).collect()
     }
 
+    /// Whether `key` is a subtable that has not been read.
+    pub(crate) fn has_table(&self, key: &str) -> bool {
+        self.entries.get(key).is_some_and(|node| matches!(node.content, Content::Table(_)))
+    }
+
     fn location_of(&self, key: &str, node: Option<&Node>) -> Location {
         let key = key_name(&self.location.key, key);
         Location { file: Rc::clone(node.map_or(&self.location.file, |node| &node.file)), key }

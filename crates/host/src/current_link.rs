@@ -21,7 +21,7 @@ pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
     let meets_floor = |release| assigned.meets_floor(service, release, ledger.is_idle());
     let Some(is_linked) = ledger.serving.as_ref().map_or(Some(false), meets_floor) else { return };
     let release = ledger.serving.as_ref().filter(|_| is_linked);
-    let target = release.map(|release| world.root_of(release));
+    let target = release.map(|release| world.resolver().root(release));
     if let Err(error) = set(&directories.state.join(FOLDER), service, target.as_deref()) {
         tracing::warn!(%service, %error, "cannot update the link to the current release");
     }

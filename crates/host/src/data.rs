@@ -5,11 +5,12 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, Metadata},
+    fs::{self, DirEntry},
     io,
     path::{Path, PathBuf},
 };
 
+use config::Definition;
 use model::{ReleaseId, ServiceName};
 
 use crate::writable::Folders;
@@ -19,6 +20,10 @@ pub(crate) const FOLDER: &str = "data";
 const RESERVED: &str = ".deployinator-";
 /// The writable folders that have replaced persistent ones, by release.
 const KEPT: &str = ".deployinator-writable";
+/// The links to the folders that other services of an image share with this one.
+pub(crate) const SHARED: &str = ".deployinator-shared";
+/// Files that keep an empty folder in Git. A new folder gets them from the image.
+const PLACEHOLDERS: [&str; 3] = [".keep", ".gitkeep", ".gitignore"];
 /// A tree with more folders than this counts as data, without a further search for files.
 const MAX_EMPTY_FOLDERS: usize = 1000;
 pub(crate) const MAX_LINKS: usize = 40;
@@ -46,6 +51,23 @@ impl<'a> Data<'a> {
 
     pub(crate) fn in_image(self, working_directory: Option<&'a Path>) -> Self {
         Self { working_directory, ..self }
+    }
+
+    /// The links to other services' folders. Their names have aliases too.
+    #[must_use]
+    pub fn shared(&self) -> Self {
+        Self { dir: self.dir.join(SHARED), working_directory: self.working_directory }
+    }
+
+    pub(crate) fn shared_target(&self, names: &[PathBuf], name: &Path) -> Option<PathBuf> {
+        self.shared().locate(names, name).read_link().ok()
+    }
+
+    /// Like [`Self::locate`], but with `container = {}` the folder may be another service's.
+    #[must_use]
+    pub fn locate_for(&self, definition: &Definition, name: &Path) -> PathBuf {
+        let shared = self.shared_target(&definition.persistent, name).filter(|_| definition.container);
+        shared.unwrap_or_else(|| self.locate(&definition.persistent, name))
     }
 
     /// The path that this name has by itself.
@@ -128,7 +150,9 @@ impl<'a> Data<'a> {
             mounts.into_iter().chain(name.is_relative().then(|| mirror.join(name)))
         });
         // The release's own files are read-only.
-        let is_written = |file: &Metadata| file.is_file() && !file.permissions().readonly();
+        let is_written = |entry: &DirEntry| {
+            entry.metadata().map_or(true, |file| file.is_file() && !file.permissions().readonly())
+        };
         if !places.any(|it| {
             it.is_dir() && it.canonicalize().is_ok_and(|real| real == it) && has_file(&it, is_written)
         }) {
@@ -190,7 +214,7 @@ impl<'a> Data<'a> {
         std::iter::successors(first, follow).take(MAX_LINKS).last()
     }
 
-    fn stored(&self) -> impl Iterator<Item = PathBuf> {
+    pub(crate) fn stored(&self) -> impl Iterator<Item = PathBuf> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| !name.starts_with(RESERVED)).map(|name| name.replace('+', "/").into())
@@ -237,8 +261,17 @@ pub(crate) fn has_data(root: &Path) -> bool {
     has_file(root, |_| true)
 }
 
+pub(crate) fn has_more_than_placeholders(root: &Path) -> bool {
+    has_file(root, |entry| PLACEHOLDERS.iter().all(|name| entry.file_name() != *name))
+}
+
+/// The target of a located folder that is a link to that of another service.
+pub(crate) fn link_to_other_service(state: &Path, path: &Path) -> Option<PathBuf> {
+    path.read_link().ok().filter(|target| target.starts_with(state.join(FOLDER)))
+}
+
 /// Whether a tree has a matching entry other than a folder. In doubt, it has.
-fn has_file(root: &Path, matches: impl Fn(&Metadata) -> bool) -> bool {
+fn has_file(root: &Path, matches: impl Fn(&DirEntry) -> bool) -> bool {
     let mut pending = vec![root.to_owned()];
     let mut count = 0;
     while let Some(folder) = pending.pop() {
@@ -249,7 +282,7 @@ fn has_file(root: &Path, matches: impl Fn(&Metadata) -> bool) -> bool {
                     count += 1;
                     pending.push(entry.path());
                 }
-                Ok(found) if !found.is_dir() && !matches(&found) => (),
+                Ok(found) if !found.is_dir() && !matches(&entry) => (),
                 _ => return true,
             }
         }

@@ -106,7 +106,7 @@ impl MetadataRule {
              add rule {table} metadata ip daddr 169.254.169.254 meta skuid @users reject\n\
              add rule {table} metadata ip6 daddr fd00:ec2::254 meta skuid @users reject\n"
         );
-        if let Some(ids) = self.images.ids() {
+        for ids in self.images.all_ids() {
             for address in ["ip daddr 169.254.169.254", "ip6 daddr fd00:ec2::254"] {
                 let (first, last) = (ids.start, ids.end - 1);
                 script += &format!("add rule {table} metadata {address} meta skuid {first}-{last} reject\n");

@@ -44,7 +44,7 @@ async fn rescue_one(
     let Some(release) = ledger.last_served() else { return Ok(false) };
     let definition = Definition::of(release, service, &configured.host_keys)?;
     let configured = &configured.placed(&definition);
-    if let Some(responder) = crate::responder::open(configured, &dir, &ledger) {
+    if let Some(responder) = crate::responder::open(configured, &dir, &ledger, false) {
         responder.set_default_probe(definition.probe);
         if let Err(fault) = responder.start().await {
             error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
@@ -64,7 +64,8 @@ async fn rescue_one(
     let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
     let observed = world.supervisor.observe().await.map_err(|error| message(&error))?;
     let observed = observed.of(ledger.front());
-    let folder = configured.programs.working_directory.clone().unwrap_or_else(|| world.root_of(release));
+    let folder =
+        configured.programs.working_directory.clone().unwrap_or_else(|| world.resolver().root(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
         return Ok(false);
     }

@@ -12,7 +12,13 @@ use crate::own_program;
 const DIRECTORY: &str = "responder";
 
 /// The responder of the service whose directory is `dir`. If its balancer is of another kind, a leftover responder is stopped.
-pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option<Arc<ResponderClient>> {
+/// `is_site` only affects what `status` reports.
+pub fn open(
+    configured: &config::Service,
+    dir: &Path,
+    ledger: &Ledger,
+    is_site: bool,
+) -> Option<Arc<ResponderClient>> {
     let Some(config::Balancer::Check(check)) = &configured.balancer else {
         retire(dir);
         return None;
@@ -43,6 +49,7 @@ pub fn open(configured: &config::Service, dir: &Path, ledger: &Ledger) -> Option
         drain: check.drain,
         required: instances(first).collect(),
         needs_names: configured.instances_at_once.is_some_and(|at_once| at_once < configured.instances),
+        is_site,
     })))
 }
 

@@ -7,8 +7,10 @@
 //! The agent may be root, so it never writes below a folder that the service can write to. It fills each one under a
 //! temporary name, before the service has access.
 
+pub(crate) mod assets;
 mod image;
 mod ownership;
+mod parent;
 #[cfg(test)]
 mod tests;
 
@@ -26,7 +28,10 @@ use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
 
-use crate::data::Data;
+use crate::{
+    data::Data,
+    images::{Image, Images},
+};
 
 pub(crate) const MIRRORS: &str = "mirrors";
 pub(crate) const HOMES: &str = "homes";
@@ -42,8 +47,7 @@ pub(crate) struct Folders<'a> {
     pub(crate) service: &'a ServiceName,
     /// `None` is the agent's own account.
     pub(crate) account: Option<&'a Account>,
-    /// Set for an image.
-    pub(crate) working_directory: Option<&'a Path>,
+    pub(crate) image: Option<&'a Image>,
 }
 
 pub(crate) fn mirror_of(state: &Path, service: &ServiceName, release: &ReleaseId) -> PathBuf {
@@ -58,6 +62,7 @@ pub(crate) fn remove_mirrors(
 ) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let mirrors = fs::read_dir(state.join(MIRRORS).join(service.as_str())).into_iter().flatten().flatten();
+    let mirrors = mirrors.filter(|entry| entry.file_name() != assets::FOLDER);
     let unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
     let data = Data::of(state, service);
     // One that has a mount point must not keep the others.
@@ -82,6 +87,7 @@ impl Folders<'_> {
         Self::create_parents(&mirror)?;
         let own: Vec<&PathBuf> = definition.writable.iter().chain(&definition.persistent).collect();
         self.link_files(root, &mirror, &own)?;
+        self.admit_to_parent()?;
         self.link_aliases(definition);
         for folder in &definition.persistent {
             self.create_persistent(release, root, folder, definition)?;
@@ -115,7 +121,12 @@ impl Folders<'_> {
 
     /// Why the service cannot use its persistent folders.
     pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
-        self.data().obstacle(&definition.persistent).or_else(|| self.foreign_folder(definition))
+        let shared =
+            || self.data().shared().obstacle(&definition.persistent).filter(|_| definition.container);
+        self.data()
+            .obstacle(&definition.persistent)
+            .or_else(shared)
+            .or_else(|| self.foreign_folder(definition))
     }
 
     /// A home directory for an account that has none.
@@ -134,18 +145,23 @@ impl Folders<'_> {
     }
 
     fn data(&self) -> Data<'_> {
-        Data::of(self.state, self.service).in_image(self.working_directory)
+        Data::of(self.state, self.service)
+            .in_image(self.image.map(|image| image.config.working_directory.as_path()))
+    }
+
+    fn images(&self) -> Images {
+        Images::of(self.state, self.service)
     }
 
     fn locate(&self, definition: &Definition, folder: &Path) -> PathBuf {
-        self.data().locate(&definition.persistent, folder)
+        self.data().locate_for(definition, folder)
     }
 
     /// Links each name to the folder that it has adopted, so that later releases and operators find it there.
     fn link_aliases(&self, definition: &Definition) {
         for folder in &definition.persistent {
             let own = self.data().path_of(folder);
-            let stored = self.locate(definition, folder);
+            let stored = self.data().locate(&definition.persistent, folder);
             if stored != own {
                 // The link may exist. Without it the folder is found too, so a full disk need not fail the start.
                 let _ = symlink(stored.file_name().unwrap_or_default(), own);
@@ -382,6 +398,17 @@ fn create_below(base: &Path, relative: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Copies a file with its modification time, unless that would use the disk's reserve.
+fn copy_file(from: &Path, found: &Metadata, to: &Path) -> io::Result<()> {
+    let disk = rustix::fs::statvfs(to.parent().unwrap_or(to))?;
+    let needed = found.len() + dirstore::Limits::default().reserve_bytes;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    fs::copy(from, to)?;
+    File::open(to)?.set_modified(found.modified()?)
 }
 
 /// Ignores the umask.

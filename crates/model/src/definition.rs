@@ -12,7 +12,11 @@ use serde::{Deserialize, Serialize};
 use crate::{ApplicationName, Release, ServiceName, fleet::LEVEL_5};
 
 /// The keys that were added after release 0.4.0. Older agents cannot read a file that has one.
-pub const NEW_KEYS: &[NewKey] = &[NewKey { path: "name", level: LEVEL_5 }];
+pub const NEW_KEYS: &[NewKey] = &[
+    NewKey { path: "name", level: LEVEL_5 },
+    NewKey { path: "service.container", level: LEVEL_5 },
+    NewKey { path: "service.assets", level: LEVEL_5 },
+];
 
 /// A key of `deployinator.toml` that needs a fleet level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,16 +2,20 @@
 //!
 //! A site's settings are in the first line of its file. So every copy of the fleet's folder sees the same sites.
 
+pub mod access_log;
+mod features;
+pub mod reload;
+
 use std::collections::BTreeMap;
 
 use model::ServiceName;
 use serde::{Deserialize, Serialize};
 
+pub use self::features::Features;
 use crate::{
-    Report, Request,
+    Report,
     facts::{decode, version_number},
     options::Domain,
-    request::Action,
 };
 
 pub const CADDYFILE: &str = "/etc/caddy/Caddyfile";
@@ -38,7 +42,15 @@ const SOCKET: &str = "/run/caddy/admin.sock";
 const SOCKET_OF_0_4: &str = "/var/lib/caddy/admin.sock";
 
 pub(crate) const DROP_IN: &str = "/etc/systemd/system/caddy.service.d/deployinator.conf";
-pub(crate) const OWN_DROP_IN: &str = "[Service]\nRuntimeDirectory=caddy\nRuntimeDirectoryMode=0700\n";
+pub(crate) const OWN_DROP_IN: &str = "[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+RuntimeDirectory=caddy
+RuntimeDirectoryMode=0700
+Restart=on-failure
+RestartSec=2
+";
 
 #[derive(Debug, Clone, Default)]
 pub struct Caddy {
@@ -47,6 +59,10 @@ pub struct Caddy {
     pub is_running: bool,
     /// Its unit's `ExecStart`. Empty without a unit.
     pub command: String,
+    /// Its unit's `Restart`.
+    pub restart: String,
+    /// The remote ports of its open connections.
+    pub peer_ports: Vec<u16>,
     pub caddyfile: Option<String>,
     /// The files in [`SITES_DIR`], by name.
     pub files: BTreeMap<String, String>,
@@ -66,6 +82,11 @@ pub struct Site {
     pub has_acme_root: bool,
     /// All ports that Caddy sends requests to. After a change, processes use the former ones until their next start.
     pub ports: Vec<u16>,
+    #[serde(default, skip_serializing_if = "Features::is_empty")]
+    pub features: Features,
+    /// Its front hosts forward ACME challenges to each other. Those of 0.4 do not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forwards_challenges: bool,
 }
 
 impl Site {
@@ -77,13 +98,17 @@ impl Site {
         format!("{}-acme.crt", self.service)
     }
 
+    pub fn directives_file(&self) -> String {
+        format!("{}.directives", self.service)
+    }
+
     pub fn site_file(&self) -> String {
         format!("{}.caddy", self.service)
     }
 
     /// The site's own file is last, because an interrupted removal finds the others through it.
-    fn files(&self) -> [String; 3] {
-        [self.page_file(), self.root_file(), self.site_file()]
+    fn files(&self) -> [String; 4] {
+        [self.page_file(), self.root_file(), self.directives_file(), self.site_file()]
     }
 
     pub fn first_line(&self) -> String {
@@ -106,6 +131,11 @@ impl Caddy {
             version: report.get("caddy").map(str::to_owned),
             is_running: report.get("caddy-running").is_some(),
             command: text("caddy-command").to_owned(),
+            restart: text("caddy-restart").to_owned(),
+            peer_ports: text("caddy-peer-ports")
+                .split_whitespace()
+                .filter_map(|it| it.parse().ok())
+                .collect(),
             caddyfile: report.get("caddyfile").map(|hex| decode(hex).unwrap_or_default()),
             files: report.all("caddy-file").filter_map(file).collect(),
             is_reload_due: report.all("pending").any(|action| action == "caddy"),
@@ -151,24 +181,10 @@ impl Caddy {
         self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
     }
 
-    /// The requests that remove all of our sites.
-    pub fn remove_sites(&self) -> Vec<Request<'static>> {
-        if !self.imports_sites() && self.sites().next().is_none() && !self.is_reload_due {
-            return Vec::new();
-        }
-        let mut requests = vec![Request::Schedule(Action::ReloadCaddy)];
-        if self.is_ours() {
-            requests.push(Request::UninstallCaddy);
-        } else {
-            let files = self.sites().flat_map(|site| site.files());
-            requests.extend(files.map(|name| Request::Remove(format!("{SITES_DIR}/{name}"))));
-            if self.other_files().is_empty() {
-                requests.push(Request::RemoveImport);
-            }
-            requests.push(Request::ReloadCaddy { starts: false });
-        }
-        requests.push(Request::CaddyReloaded);
-        requests
+    /// Whether an earlier `setup` has installed it without a restart after a crash. It may have other sites by now.
+    pub(crate) fn needs_drop_in(&self) -> bool {
+        let is_own = |text: &String| text.lines().next() == OWN_CADDYFILE.lines().next();
+        self.version.is_some() && self.restart == "no" && self.caddyfile.as_ref().is_some_and(is_own)
     }
 }
 

@@ -169,7 +169,9 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
                     .or_next("correct the file; if the agent is too old for it: `deployinator hosts upgrade`")
             })?;
             let old: BTreeSet<&str> = report.all("old-warning").collect();
-            for warning in report.all("warning").filter(|warning| !old.contains(warning)) {
+            // The draft makes a service that is about to be removed look forgotten.
+            let is_new = |it: &&str| !old.contains(it) && !it.contains("which is not in its configuration");
+            for warning in report.all("warning").filter(is_new) {
                 session.warn(&format!("{}: {warning}", host.name()));
             }
             Ok(())

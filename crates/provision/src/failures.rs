@@ -23,10 +23,9 @@ pub fn unchanged(failure: impl Into<Failure>) -> Failure {
 /// A failure after the first change to a host.
 pub fn incomplete(failure: impl Into<Failure>) -> Failure {
     let failure = failure.into();
-    let next = format!(
-        "{}; then run the same command again to resume",
-        failure.next.as_deref().unwrap_or("fix the cause")
-    );
+    let resume = "; then run the same command again to resume";
+    let next =
+        failure.next.as_deref().unwrap_or("fix the cause").trim_end_matches(resume).to_owned() + resume;
     Failure::new(Exit::Failed, failure.text, Some(&next))
 }
 

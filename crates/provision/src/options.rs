@@ -2,9 +2,12 @@
 
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use ipnet::IpNet;
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
+
+use crate::caddy::Site;
 
 /// Options of the commands that reach hosts by SSH.
 #[derive(Debug, Clone, Default, Args)]
@@ -70,6 +73,9 @@ pub struct Setup {
     /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
+    /// This run completes another command, which has asked its own questions.
+    #[arg(skip)]
+    pub is_update: bool,
     #[command(flatten)]
     pub ssh: SshArgs,
     #[command(flatten)]
@@ -83,9 +89,13 @@ pub struct Https {
     /// earlier domains.
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
     pub domains: Vec<Domain>,
-    /// Host that runs Caddy. Default: the one that does already, or the one that the domain points to, or the first.
-    #[arg(long, value_name = "NAME", requires = "domains")]
-    pub front: Option<HostId>,
+    /// Add a host that runs Caddy for the site. Can be repeated, up to three hosts. Default: those that do already, or
+    /// the one that the domain points to, or the first.
+    #[arg(long = "front", value_name = "NAME", value_delimiter = ',', conflicts_with = "no_domain")]
+    pub fronts: Vec<HostId>,
+    /// Take the site off this host's Caddy, once visitors reach another one. Can be repeated.
+    #[arg(long = "no-front", value_name = "NAME", value_delimiter = ',', conflicts_with = "no_domain")]
+    pub dropped_fronts: Vec<HostId>,
     /// Install missing packages from the hosts' distribution: Caddy for --domain, and runc for container images.
     #[arg(long)]
     pub install: bool,
@@ -105,6 +115,106 @@ pub struct Https {
     /// Services that have left the fleet, whose sites go too.
     #[arg(skip)]
     pub removed: Vec<ServiceName>,
+    #[command(flatten)]
+    pub features: FeatureArgs,
+}
+
+impl Https {
+    /// The domains of `--domain`, or else those that the site has.
+    pub(crate) fn domains_or(&self, site: Option<&Site>) -> Vec<Domain> {
+        site.filter(|_| self.domains.is_empty()).map_or(&self.domains, |site| &site.domains).clone()
+    }
+}
+
+// A site keeps each of these until it is given again, or disabled.
+#[derive(Debug, Default, PartialEq, Eq, Args)]
+#[group(conflicts_with = "no_domain")]
+pub struct FeatureArgs {
+    /// Redirect this domain of the site to the same name with or without www, or else to the site's first other domain.
+    /// Can be repeated.
+    #[arg(long = "redirect", value_name = "DOMAIN", value_delimiter = ',')]
+    pub redirects: Vec<Domain>,
+    /// Compress text responses, except event streams. The default for a new site.
+    #[arg(long)]
+    pub compress: bool,
+    /// Keep a log of up to 30 MiB for `hosts requests`. The default for a new site.
+    #[arg(long)]
+    pub access_log: bool,
+    /// Take the visitor's address from this proxy in front of Caddy: `cloudflare`, an address or a network. Can be
+    /// repeated.
+    #[arg(long = "trusted-proxy", value_name = "PROXY", value_delimiter = ',')]
+    pub trusted_proxies: Vec<TrustedProxy>,
+    /// File with your own Caddy directives for the site. Caddy checks it, and the site keeps it.
+    #[arg(long, value_name = "FILE")]
+    pub directives: Option<PathBuf>,
+    /// Turn off an option of the site. Can be repeated.
+    #[arg(long, value_name = "OPTION", value_delimiter = ',')]
+    pub disable: Vec<Feature>,
+}
+
+impl FeatureArgs {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn enables(&self, feature: Feature) -> bool {
+        match feature {
+            Feature::Redirect => !self.redirects.is_empty(),
+            Feature::Compress => self.compress,
+            Feature::AccessLog => self.access_log,
+            Feature::TrustedProxy => !self.trusted_proxies.is_empty(),
+            Feature::Directives => self.directives.is_some(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Feature {
+    Redirect,
+    Compress,
+    AccessLog,
+    TrustedProxy,
+    Directives,
+}
+
+/// A proxy that appends the visitor's address to `X-Forwarded-For`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum TrustedProxy {
+    Cloudflare,
+    Network(IpNet),
+}
+
+impl FromStr for TrustedProxy {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.eq_ignore_ascii_case("cloudflare") {
+            return Ok(Self::Cloudflare);
+        }
+        match text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse::<IpNet>()) {
+            Ok(network) if network.prefix_len() > 0 => Ok(Self::Network(network.trunc())),
+            Ok(_) => Err("every visitor could then forge an address; name only the proxy's network"),
+            Err(_) => Err("must be `cloudflare`, an IP address, or a network such as 10.0.0.0/24"),
+        }
+    }
+}
+
+impl TryFrom<String> for TrustedProxy {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+impl From<TrustedProxy> for String {
+    fn from(proxy: TrustedProxy) -> Self {
+        match proxy {
+            TrustedProxy::Cloudflare => "cloudflare".to_owned(),
+            TrustedProxy::Network(network) => network.to_string(),
+        }
+    }
 }
 
 #[derive(Debug, Default, Args)]
@@ -257,6 +367,13 @@ mod tests {
             ["shop", "https://a.b", "a.b:443", "*.a.b", "10.0.0.1", "a..b", "a.b {", "-a.b", "bücher.de"]
         {
             assert!(text.parse::<Domain>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn trusted_proxy_rejects_names_and_the_whole_internet() {
+        for text in ["0.0.0.0/0", "::/0", "fastly", "10.0.0.0/33", ""] {
+            assert!(text.parse::<TrustedProxy>().is_err(), "{text}");
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
+use model::ServiceName;
+
 use crate::{files::HOST_FILE, options::Domain};
 
 /// One step on a host. The steps of a connection run in order, until one fails.
@@ -77,7 +79,17 @@ pub enum Request<'a> {
     ReloadCaddy {
         starts: bool,
     },
+    /// Creates the folders of the sites' logs, and lets Caddy check its files.
+    CheckCaddy,
+    /// Ends the state "reloading", in which a rejected reload leaves Caddy's unit.
+    EndCaddyReload,
+    /// Notes that Caddy runs its files, and deletes the logs that they no longer name.
     CaddyReloaded,
+    ReadAccessLog {
+        service: &'a ServiceName,
+        min_status: u16,
+        count: u16,
+    },
     UninstallCaddy,
     /// `since` is the host's time from which Caddy's log counts.
     AwaitCertificate {
@@ -174,6 +186,11 @@ impl<'a> Request<'a> {
             Self::ImportSites => line("import-sites", ""),
             Self::RemoveImport => line("remove-import", ""),
             Self::ReloadCaddy { starts } => line("reload-caddy", flag(*starts, "start")),
+            Self::CheckCaddy => line("check-caddy", ""),
+            Self::EndCaddyReload => line("end-caddy-reload", ""),
+            Self::ReadAccessLog { service, min_status, count } => {
+                line("read-access-log", &format!("{service} {min_status} {count}"))
+            }
             Self::CaddyReloaded => line("caddy-reloaded", ""),
             Self::UninstallCaddy => line("uninstall-caddy", ""),
             Self::AwaitCertificate { since, timeout, domain } => {

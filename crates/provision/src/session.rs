@@ -1,7 +1,7 @@
 //! One command's access to a fleet: its folder, its hosts and its cluster.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
@@ -49,6 +49,7 @@ pub struct Session {
     /// From `--agent`.
     pub(crate) extra_agents: Vec<String>,
     has_new_ssh_config: Cell<bool>,
+    warnings: RefCell<BTreeSet<String>>,
 }
 
 impl Session {
@@ -78,6 +79,7 @@ impl Session {
             frontend,
             ssh: Ssh::new(config),
             extra_agents,
+            warnings: RefCell::default(),
         })
     }
 
@@ -110,6 +112,12 @@ impl Session {
 
     pub(crate) fn warn(&self, text: &str) {
         self.frontend.warn(text);
+    }
+
+    pub(crate) fn warn_once(&self, text: &str) {
+        if self.warnings.borrow_mut().insert(text.to_owned()) {
+            self.warn(text);
+        }
     }
 
     /// Runs the requests as root, in one connection. `action` names them in an error.

@@ -16,13 +16,15 @@ use std::time::Duration;
 use api::{Exit, Failure, v1::StatusResponse};
 use model::{HostId, ServiceName};
 
-pub use self::summary::Summary;
 use self::{
     https::SiteRequest,
     plan::{Findings, Plan, Planner, pace::supports_pace},
 };
+pub use self::{https::check_departure, summary::Summary};
 use crate::{
-    Session, collect_all,
+    Session,
+    caddy::reload,
+    collect_all,
     facts::Host,
     options::Setup,
     programs::{self, Programs},
@@ -39,6 +41,9 @@ pub fn check_options(args: &Setup) -> Result<(), Failure> {
     }
     if args.rebuild && args.hosts.len() != 1 {
         return usage("--rebuild takes one host", "add the others afterwards: `deployinator setup HOST...`");
+    }
+    if let Some(name) = args.https.fronts.iter().find(|name| args.https.dropped_fronts.contains(name)) {
+        return usage(&format!("both --front and --no-front name {name}"), "omit one of the two");
     }
     if args.port.is_some() && args.service.len() > 1 {
         return usage(
@@ -116,7 +121,7 @@ pub async fn update_without(
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
     session.progress("updating the lists of hosts");
-    let mut args = Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() };
+    let mut args = Setup { timeout: UPDATE_TIMEOUT, is_update: true, ..Setup::default() };
     args.https.removed = removed;
     let updated = async {
         let mut inputs = Inputs::gather(session, &args).await?;
@@ -202,6 +207,8 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
     if !args.ssh.dry_run && (borrows_account || !draft.doubts.is_empty()) {
         session.frontend.confirm("set up the hosts")?;
     }
+    let reloaded = draft.fronts.iter().filter(|front| front.will_reload()).map(|front| &front.host);
+    reload::confirm(session, reloaded, !args.ssh.dry_run && !args.is_update)?;
     survey::check_packages(session, args, &draft, &mut inputs.findings)?;
     if !args.ssh.dry_run {
         firewalls::open(session, args, &draft, &mut inputs.findings)?;

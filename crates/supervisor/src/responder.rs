@@ -24,6 +24,7 @@ mod process;
 mod protocol;
 mod proxy_header;
 mod rejections;
+mod silences;
 mod state;
 
 pub use self::{

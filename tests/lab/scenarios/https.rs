@@ -1,5 +1,7 @@
 //! `setup --domain`, with a real Caddy under systemd, and certificates by ACME.
 
+mod features;
+mod fronts;
 mod reboot;
 
 use std::{env, fs};
@@ -125,7 +127,7 @@ async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> 
     play(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 1).await?;
-        install_recent_caddy(user, OWN)?;
+        install_recent_caddy(user, 1, OWN)?;
         let blog = || user.shell(1, "curl -sS --noproxy '*' -H 'Host: blog.example.com' http://127.0.0.1/");
         user.setup("h1 h2 --service web", 0).await?;
         release(user, "one", Some(&manifest(8080)))?;
@@ -161,8 +163,8 @@ async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> 
     .await
 }
 
-/// Gives h2 Debian's unit, with a Caddy of 2.9 or later.
-fn install_recent_caddy(user: &Workstation, caddyfile: &str) -> Result<()> {
+/// Gives a host Debian's unit, with a Caddy of 2.9 or later.
+fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Result<()> {
     let path = env::var_os("LAB_PATH_WITH_CADDY")
         .context("LAB_PATH_WITH_CADDY is not set: run this by `cargo lab`")?;
     let recent = env::split_paths(&path)
@@ -173,7 +175,7 @@ fn install_recent_caddy(user: &Workstation, caddyfile: &str) -> Result<()> {
     fs::copy(recent, shared.join("caddy"))?;
     fs::write(shared.join("Caddyfile"), caddyfile)?;
     let script = "dpkg --install repository/*.deb; install caddy /usr/bin/; cp Caddyfile /etc/caddy/; systemctl restart caddy";
-    user.shell(1, &format!("cd '{}'; {script}", shared.display())).map(drop)
+    user.shell(host, &format!("cd '{}'; {script}", shared.display())).map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,16 +187,30 @@ async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Resu
         release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
 
-        // The CA still reaches h1.
+        contains(&user.setup("--no-front h1", 5).await?, &["the only host that serves"])?;
+        let firewall = |rule: &str| {
+            let chain = "add table inet f; add chain inet f c { type filter hook input priority 0; }; flush chain inet f c";
+            user.shell(1, &format!("nft '{chain}; add rule inet f c {rule}'"))
+        };
         let command = format!("--domain {DOMAIN} --front h2 --install");
-        contains(&user.setup(&command, 1).await?, &["has no certificate on h2"])?;
+        firewall("tcp dport 80 reject with tcp reset")?;
+        contains(&user.setup(&command, 5).await?, &["allow TCP port 80 from h1 on h2", "no host was changed"])?;
+
+        // h2 cannot reach the CA.
+        firewall("accept")?;
+        user.shell(1, "nft 'add chain inet f o { type filter hook output priority 0; }; add rule inet f o tcp dport 14000 reject'")?;
+        for _ in 0..2 {
+            contains(&user.setup(&format!("{command} --timeout 20s"), 1).await?, &["has no certificate on h2"])?;
+        }
+        contains(&user.setup(&command, 1).await?, &["2 have failed in the last hour", "systemctl reload caddy"])?;
         contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
 
-        point_to(user, &[1])?;
-        // Pebble keeps the records for 5 s.
+        // The domain still points only to h1.
+        user.shell(1, "nft delete table inet f; systemctl reload caddy")?;
         within("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
         point_to(user, &[0, 1])?;
         contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
+        contains(&user.setup("--no-front h1", 5).await?, &["still points to it"])?;
         point_to(user, &[1])?;
         let visitors = internet.visitors();
         user.over_ssh("hosts uninstall h1 --yes", 0).await?;

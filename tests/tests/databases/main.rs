@@ -2,6 +2,7 @@
 //!
 //! The scripts and commands come from the documentation, so the tests fail if a page is wrong.
 
+mod assets;
 mod crashes;
 mod django;
 mod downtime;

@@ -17,11 +17,15 @@ macro_rules! for_setups {
 }
 
 mod check_protocols;
+mod dead_fronts;
 mod disturbances;
 mod example;
 mod misconfigured;
 mod nginx_target;
 mod proxy;
+#[path = "../notifications/receiver.rs"]
+#[allow(dead_code, reason = "the cluster tests use the rest")]
+mod receiver;
 mod rollouts;
 mod site;
 mod traffic;

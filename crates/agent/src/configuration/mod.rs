@@ -66,6 +66,11 @@ impl Configuration {
         &self.0.path
     }
 
+    /// Whether `setup` has put Caddy in front of the service.
+    pub(crate) fn has_site(&self, service: &model::ServiceName) -> bool {
+        self.0.path.join(config::https_file(service.as_str())).exists()
+    }
+
     /// The settings as of the last reload.
     pub(crate) fn settings(&self) -> Arc<Settings> {
         self.0.loaded.borrow().settings.clone()

@@ -6,7 +6,7 @@ use model::ServiceName;
 use tokio::sync::{Notify, watch};
 use tracing::error;
 
-use super::memory_use::MemoryUse;
+use super::{memory_use::MemoryUse, open_ports::OpenPorts};
 use crate::{
     adapters,
     cluster::{
@@ -66,6 +66,7 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         notify_targets: settings.notify.keys().cloned().collect(),
         applied_balancers: roster.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
         variables: on_disk.settings.services.iter().filter_map(digest).collect(),
+        silent_balancers: services::silent_balancers(context, roster),
     }
 }
 
@@ -79,11 +80,15 @@ pub(crate) async fn send(
     let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
     let (mut profile, mut checked_at) = (HostProfile::default(), None);
     let mut memory = MemoryUse::default();
+    let mut open_ports = OpenPorts::default();
     loop {
         let is_reloaded = reloads.borrow_and_update().has_changed();
         if is_reloaded || checked_at.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
             checked_at = Some(clock::now());
-            profile = own_profile(&context, &running.borrow().clone());
+            let roster = running.borrow().clone();
+            profile = own_profile(&context, &roster);
+            open_ports.refresh(&roster);
+            profile.notices.extend_from_slice(open_ports.notices());
         }
         let report = |(service, it): (&ServiceName, &Running)| {
             let mut seen = it.exit.seen.borrow().clone()?;

@@ -6,11 +6,11 @@ use api::{Condition, v1, view::hold_groups};
 use config::NotifyEvent;
 use model::{
     HostId, RolloutId, ServiceName,
-    fleet::{EXIT_HALTED, Ending, Fleet, Message, OutboxChange, Rollout, RolloutKind},
+    fleet::{EXIT_HALTED, Ending, Fleet, Message, OutboxChange, Problem, Rollout, RolloutKind},
     output::{neutral, redact},
 };
 
-use crate::status::outcome;
+use crate::status::{outcome, silent_balancers::Outage};
 
 /// These limits bound the replicated state.
 const MAX_LINES: usize = 5;
@@ -109,7 +109,33 @@ pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Me
     }
 }
 
-pub(super) fn down(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
+/// The outbox stores the problem as a hold, which agents of every fleet level can read.
+pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
+    let message = Message {
+        kind: NotifyEvent::NeedsPerson.word().into(),
+        title: outage.summary(),
+        services: outage.services.iter().cloned().collect(),
+        details: vec!["requests that are sent to it may fail".to_owned()],
+        next: lines([outage.remedy()]),
+        ..Message::default()
+    };
+    (Problem::Hold { name: format!("silent_balancer {}", outage.source), rollout: None }, message)
+}
+
+/// Repeats the service's `warnings` if its balancer is the cause, because a receiver may get only this type of message.
+pub(super) fn down(
+    name: &ServiceName,
+    status: &v1::ServiceStatus,
+    warnings: &BTreeMap<Problem, Message>,
+) -> Message {
+    let awaits_balancer = status.hosts.iter().any(|host| host.silent_ms.is_none() && host.awaits_balancer());
+    let warnings = warnings.values().filter(|it| awaits_balancer && it.services.contains(name));
+    let logs = if awaits_balancer {
+        String::new()
+    } else {
+        format!(", and `deployinator logs --service {name}` the output")
+    };
+    let inspect = format!("`deployinator status --service {name}` shows each host{logs}");
     let mut causes = BTreeMap::<&str, Vec<&str>>::new();
     for host in status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none()) {
         let cause = match host.trouble.as_str() {
@@ -122,13 +148,12 @@ pub(super) fn down(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
     }
     let causes =
         causes.iter().map(|(cause, hosts)| with_others(&format!("{}: {cause}", hosts[0]), hosts.len() - 1));
+    let causes = warnings.clone().map(|it| it.title.clone()).chain(causes);
     Message {
         kind: NotifyEvent::ServiceDown.word().into(),
         title: format!("{name} is down: {}", in_service(status)),
         details: lines(causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned()))),
-        next: vec![format!(
-            "`deployinator status --service {name}` shows each host, and `deployinator logs --service {name}` the output"
-        )],
+        next: lines(warnings.flat_map(|it| it.next.clone()).chain([inspect])),
         ..about(name, status.completed.as_ref())
     }
 }
@@ -223,7 +248,7 @@ mod tests {
             ..Default::default()
         };
         let status = v1::ServiceStatus { hosts: (0..1000).map(host).collect(), ..Default::default() };
-        let text = down(&"web".parse().unwrap(), &status).details.concat();
+        let text = down(&"web".parse().unwrap(), &status, &BTreeMap::new()).details.concat();
         assert!(text.len() < 4000 && text.ends_with("and 5 more"), "{text}");
         assert!(!text.contains("hush") && !text.contains('\n'), "{text}");
     }

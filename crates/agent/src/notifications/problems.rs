@@ -72,7 +72,9 @@ impl Tracker {
         for ((service, problems), to) in self.due(warnings, outbox, now) {
             let message = match problems.first().and_then(|problem| warnings.get(problem)) {
                 Some(warning) => warning.clone(),
-                None if problems.contains(&Problem::Down) => messages::down(&service, services[&service]),
+                None if problems.contains(&Problem::Down) => {
+                    messages::down(&service, services[&service], warnings)
+                }
                 None => messages::needs_person(&service, services[&service]),
             };
             changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });

@@ -8,7 +8,12 @@ use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
 use super::{commit, expiry, messages, problems::Tracker};
-use crate::{cluster::link::Link, context::Context, status::fleet_status, tasks::Task};
+use crate::{
+    cluster::link::Link,
+    context::Context,
+    status::{fleet_status, silent_balancers},
+    tasks::Task,
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_STATUS_INTERVAL: Duration = Duration::from_secs(10);
@@ -27,7 +32,11 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
                 Some(status) => {
                     let profiles = context.leadership.profiles(&fleet()).0;
                     let hosts: Vec<_> = profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
-                    let warnings = expiry::warnings(&hosts, SystemTime::now());
+                    let mut warnings = expiry::warnings(&hosts, SystemTime::now());
+                    if let Some(view) = context.leadership.view() {
+                        let outages = silent_balancers::outages(&fleet(), &view);
+                        warnings.extend(outages.iter().map(messages::silent_balancer));
+                    }
                     changes.extend(tracker.observe(&status, &warnings, &fleet().outbox, clock::now()));
                 }
                 None => tracker.interrupt(),

@@ -65,12 +65,14 @@ pub(super) fn unshared_notice(state: &Path, name: &ServiceName, roster: &Running
     roster.range(..name).find_map(|(other, running)| {
         let (_, theirs) = running.world.definitions.front().filter(|_| release.service(other).is_some())?;
         let folder = definition.persistent.iter().find(|folder| theirs.persistent.contains(folder))?;
-        let locate = |service, names| Data::of(state, service).locate(names, folder).canonicalize().ok();
-        let why = if release.id.is_image()
-            || own.table.settings.programs.user != running.table.settings.programs.user
-        {
+        let locate =
+            |service, definition| Data::of(state, service).locate_for(definition, folder).canonicalize().ok();
+        let can_share = definition.container && theirs.container;
+        let why = if release.id.is_image() && !can_share {
+            "an image's services share one only with container = {}"
+        } else if !can_share && own.table.settings.programs.user != running.table.settings.programs.user {
             "their accounts differ"
-        } else if locate(name, &definition.persistent)? != locate(other, &theirs.persistent)? {
+        } else if locate(name, &definition)? != locate(other, &theirs)? {
             "both existed before, and folders are never merged"
         } else {
             return None;
@@ -92,7 +94,9 @@ pub(super) fn unused_data_notice(
     let mut unused = Data::of(state, name).unused(&folders(roster.get(name)?)?);
     // Another service may use it through a link.
     for (other, running) in roster {
-        unused.retain(|path| !Data::of(state, other).is_used(&folders(running).unwrap_or_default(), path));
+        let data = Data::of(state, other);
+        let names = folders(running).unwrap_or_default();
+        unused.retain(|path| !data.is_used(&names, path) && !data.shared().is_used(&names, path));
     }
     (!unused.is_empty()).then(|| {
         let paths = model::secrets::list(unused.iter().map(|path| path.display()));

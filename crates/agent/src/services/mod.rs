@@ -88,6 +88,8 @@ impl Services {
         let version = reloads.borrow_and_update().clone();
         let first: Vec<Runner> = self.open_new(&version).into_iter().collect::<Result<_, _>>()?;
         Ok(async move {
+            let state = self.context.settings.agent.state_dir.clone();
+            tokio::task::spawn_blocking(move || host::images::remove_unused_roots(&state));
             let mut runners: JoinSet<()> = first.into_iter().map(Runner::run).collect();
             loop {
                 let settings = self.context.configuration.settings();
@@ -153,6 +155,26 @@ pub(crate) fn declarations(
         (name.clone(), declaration(applied, disk.settings.services.get(name).unwrap_or(applied)))
     };
     roster.iter().map(declare).collect()
+}
+
+/// The balancers that should check this host's services, but do not.
+pub(crate) fn silent_balancers(context: &Context, roster: &RunningServices) -> Vec<api::v1::SilentBalancer> {
+    let mut silent = Vec::new();
+    for (name, running) in roster {
+        let Some(responder) = &running.responder else { continue };
+        let is_site = responder.is_site();
+        // The responder of a removed site runs on until the new settings apply.
+        if is_site && !context.configuration.has_site(name) {
+            continue;
+        }
+        let sources = responder.silent_sources().into_iter();
+        silent.extend(sources.map(|source| api::v1::SilentBalancer {
+            service: name.to_string(),
+            source,
+            is_site,
+        }));
+    }
+    silent
 }
 
 /// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.

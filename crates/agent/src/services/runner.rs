@@ -161,7 +161,8 @@ impl ServiceSettings {
             open_files: context.open_files,
             masks: &context.masks,
         };
-        let responder = host::responder::open(&table.settings, &self.dir, &ledger);
+        let is_site = context.configuration.has_site(&self.name);
+        let responder = host::responder::open(&table.settings, &self.dir, &ledger, is_site);
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
             let leader = Arc::new(link.clone());
             context.adapters.balancer(&self.name, settings, port, dir, (leader, responder.as_ref()))

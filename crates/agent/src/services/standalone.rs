@@ -29,7 +29,7 @@ pub(crate) fn open(
     let ledger = ledger::load(&dir)?;
     let started: Option<Keys> = state_file::read(&dir.join(STARTED_FILE)).ok().flatten();
     let table = as_started(table, name, &ledger, started.as_ref());
-    let responder = host::responder::open(&table.settings, &dir, &ledger);
+    let responder = host::responder::open(&table.settings, &dir, &ledger, false);
     let balancer = |settings: &config::Balancer, port, dir: &Path| {
         adapters.balancer(name, settings, port, dir, (Arc::new(NoLeader), responder.as_ref()))
     };

@@ -4,9 +4,11 @@ mod adoption;
 mod advice;
 pub(crate) mod channels;
 mod database;
+mod image_advice;
 pub(crate) mod outcome;
 mod removals;
 pub(crate) mod response;
+pub(crate) mod silent_balancers;
 pub(crate) mod system;
 
 use std::time::Duration;

@@ -51,6 +51,7 @@ pub(crate) fn status_of(
     let (stale, stale_reason, missing) = Stale::fields(stale);
     let profiles = view.as_ref().map(|view| view.profiles.present(fleet)).unwrap_or_default();
     let removals = super::removals::list(fleet, view.as_ref());
+    let outages = view.iter().flat_map(|view| super::silent_balancers::outages(fleet, view));
     Ok(v1::StatusResponse {
         cluster: link.cluster().to_string(),
         leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
@@ -68,6 +69,7 @@ pub(crate) fn status_of(
         notices: view
             .iter()
             .flat_map(|view| profiles.notices(fleet, &view.expired))
+            .chain(outages.map(|outage| outage.notice()))
             .chain(api::secret_notices(fleet))
             .chain(super::adoption::notices(fleet))
             .chain(super::removals::notices(&removals))

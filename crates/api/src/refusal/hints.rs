@@ -136,7 +136,7 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
 #[must_use]
 pub fn second_application(service: &ServiceName, owner: &str, application: &str) -> String {
     format!(
-        "to run {application} beside {owner}, give it its own service in deployinator.toml, such as \
+        "to run {application} beside {owner}, give it its own port and service in deployinator.toml, such as \
          [service.{application}-{service}], and add that to a host: `deployinator setup HOST --service {application}-{service}`. \
          Only if {application} is the new name of {owner}, push with --rename-from {owner}"
     )

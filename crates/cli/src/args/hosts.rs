@@ -29,6 +29,24 @@ pub(crate) enum Hosts {
     Upgrade(Upgrade),
     /// Drain hosts, remove them from the fleet, and delete the agent there. Uses SSH.
     Uninstall(Uninstall),
+    /// Show the last failed requests in the access logs of all front hosts. Uses SSH.
+    Requests(Requests),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Requests {
+    /// Show only this service's site. Default: all sites.
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Option<ServiceName>,
+    /// Lowest HTTP status to show. 400 adds the client errors, and 0 shows all requests.
+    #[arg(long, value_name = "STATUS", default_value_t = 500, value_parser = clap::value_parser!(u16).range(..600))]
+    pub(crate) min_status: u16,
+    /// Number of requests to show.
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) tail: u16,
+    /// SSH configuration file to use instead of the fleet's.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_config: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 mod configure;
 mod overrides;
+mod requests;
 mod uninstall;
 mod upgrade;
 
@@ -41,6 +42,7 @@ pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failur
         Hosts::Include(args) => include(context, args).await,
         Hosts::Remove(args) => overrides::remove(context, args).await,
         Hosts::Configure(args) => configure::run(context, &args).await,
+        Hosts::Requests(args) => requests::run(context, &args).await,
         Hosts::Upgrade(args) => upgrade::run(context, &args).await,
         Hosts::Uninstall(args) => uninstall::run(context, &args).await,
     }

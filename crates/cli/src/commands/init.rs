@@ -4,6 +4,7 @@ mod command;
 mod dockerfile;
 mod files;
 mod frameworks;
+mod healthcheck;
 mod mix;
 mod name;
 mod procfile;

@@ -83,7 +83,9 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Fleets(_)
             | Command::Ca(_)
             | Command::People(_)
-            | Command::Hosts(Hosts::Configure(_) | Hosts::Upgrade(_) | Hosts::Uninstall(_))
+            | Command::Hosts(
+                Hosts::Configure(_) | Hosts::Upgrade(_) | Hosts::Uninstall(_) | Hosts::Requests(_)
+            )
             | Command::Explain(_)
             | Command::Completions(_)
             | Command::Man(_)

@@ -26,7 +26,7 @@ use super::{
     Context, operator,
     policy::PolicyFile,
     shared::{
-        confirm, fleet_level,
+        application, confirm, fleet_level,
         folder::macos,
         follow::{IfDown, report_and_follow},
         input, scratch,
@@ -79,6 +79,11 @@ impl Origin {
 async fn check_and_push(context: &mut Context, args: Push, mut origin: Origin) -> Result<u8, Failure> {
     let file = args.policy.as_deref().map(PolicyFile::read).transpose()?;
     let services = services::choose(context, &args, &mut origin).await?;
+    let is_local = |source: &Source| matches!(source.kind, SourceKind::Image(_)) || source.path().exists();
+    if (args.no_upload || !origin.source().is_some_and(is_local)) && args.rename_from.is_none() {
+        // This machine does not read the release, and the fleet accepts any that has no name.
+        application::check_named(&context.client, &services).await?;
+    }
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
         file.check_pace(context, &services).await?;
@@ -103,7 +108,6 @@ async fn deliver_and_push(
     policy: Option<Policy>,
 ) -> Result<u8, Failure> {
     let environment = |name: &str| std::env::var(name).ok();
-    let is_promotion = matches!(origin, Origin::Fleet(_));
     let (source, mut delivery, provenance) = match origin {
         Origin::Typed { source, opened } => {
             let mut provenance = provenance::resolve(args.from.clone(), environment);
@@ -130,10 +134,6 @@ async fn deliver_and_push(
             )
         }
     };
-    // These releases were not checked here, and the fleet accepts any that has no name.
-    if (is_promotion || delivery.uploads().is_empty()) && args.rename_from.is_none() {
-        super::shared::application::check_named(&context.client, services).await?;
-    }
     for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
         context.printer.progress(&upload.summary);
     }

@@ -3,12 +3,15 @@
 mod over_ssh;
 mod plan;
 
+use std::time::Duration;
+
 use api::{
     Exit, Operation,
     v1::{Removal, RemoveServiceRequest, StatusResponse},
 };
 use model::fleet::Operator;
-use provision::{join, unchanged};
+use provision::{incomplete, join, unchanged};
+use tokio::time::{Instant, sleep};
 
 use self::{over_ssh::ManagedHosts, plan::Plan};
 use super::{
@@ -23,6 +26,8 @@ use crate::{
     failure::Failure,
     render::{Done, warn},
 };
+
+const NOTICES_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Failure> {
     let plan = Plan::make(context, args).await?;
@@ -110,6 +115,7 @@ async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result
     }
     let (done, stuck): (Vec<_>, Vec<_>) = removals(&status).into_iter().partition(|it| it.done);
     if stuck.is_empty() {
+        wait_for_notices(context, plan).await;
         return Ok(done);
     }
     let describe = |it: &Removal| match &it.error {
@@ -119,13 +125,17 @@ async fn delete(context: &mut Context, plan: &Plan<'_>, by: &Operator) -> Result
     Err(Failure::new(Exit::Failed, stuck.iter().map(describe).collect::<Vec<_>>().join("\n  "), None))
 }
 
+/// Hosts refresh their notices every few seconds. Until then, `status` would suggest this command again.
+async fn wait_for_notices(context: &Context, plan: &Plan<'_>) {
+    let is_named = |status: StatusResponse| plan.args.services.iter().any(|it| plan.has_notice(&status, it));
+    let deadline = Instant::now() + NOTICES_TIMEOUT;
+    while Instant::now() < deadline && context.client.status(None).await.is_ok_and(is_named) {
+        sleep(wait::POLL_INTERVAL).await;
+    }
+}
+
 /// Marks a failure that may follow a change. The exit code of a refusal would say that nothing has changed.
 fn resumable(failure: Failure) -> Failure {
     let exit = if failure.exit == Exit::Rejected { Exit::Failed } else { failure.exit };
-    let first = failure.next.as_deref().unwrap_or("fix the cause");
-    Failure::new(
-        exit,
-        failure.text,
-        Some(&format!("{first}; to finish the removal, run the same command again")),
-    )
+    Failure { exit, ..incomplete(failure) }
 }

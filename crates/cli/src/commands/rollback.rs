@@ -20,7 +20,7 @@ use model::{
 use super::{
     Context, basis, check_quorum, operator,
     shared::{
-        confirm, fleet_level,
+        application, confirm, fleet_level,
         follow::{IfDown, report_and_follow},
         lookup,
         source::resolve_if_path,
@@ -131,6 +131,18 @@ fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Res
     confirm::prompt(question)
 }
 
+fn warn_of_old_name(status: &StatusResponse, plans: &[RevertPlan]) {
+    let old_name = plans.iter().find_map(|plan| {
+        let old = plan.to.as_ref()?.definition.as_ref()?.name.as_deref()?;
+        (*application::owners(status, &plan.service.parse().ok()?).last()? != old).then_some(old)
+    });
+    if let Some(old) = old_name {
+        render::warn(&format!(
+            "the application is named {old} again. Use that name in deployinator.toml, or push with --rename-from {old}"
+        ));
+    }
+}
+
 async fn follow(
     context: &mut Context,
     snapshot: &Snapshot,
@@ -145,6 +157,7 @@ async fn follow(
         return snapshot.check_unchanged(plans, if_down);
     };
     context.printer.rollback_started(plans);
+    warn_of_old_name(&snapshot.status, plans);
     let services =
         response.services.iter().map(|name| name.parse().map_err(|error| lookup::invalid_id(&error)));
     let services = services.collect::<Result<Vec<ServiceName>, _>>()?;

@@ -18,22 +18,21 @@ use crate::{args::Start, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
     let services = context.services(args.service_arg.name()).await?;
+    let mut running = Vec::new();
     for service in &services {
-        let Some(warning) = context.try_status(service).await.as_ref().and_then(restore_warning) else {
-            continue;
-        };
+        let Some(before) = context.try_status(service).await else { continue };
+        running.extend(before.stopped.is_none().then(|| service.clone()));
+        let Some(warning) = restore_warning(&before) else { continue };
         context.printer.notice(&warning);
         if !args.yes && confirm::can_prompt() {
             confirm::prompt(&format!("start {service}"))?;
         }
     }
-    for_each(&services, async |service| start(context, service, &args).await).await?;
+    for_each(&services, async |service| start(context, &service, running.contains(&service), &args).await).await?;
     for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::In).await).await
 }
 
-async fn start(context: &mut Context, service: ServiceName, args: &Start) -> Result<u8, Failure> {
-    let before = context.try_status(&service).await;
-    let was_running = before.as_ref().is_some_and(|before| before.stopped.is_none());
+async fn start(context: &mut Context, service: &ServiceName, was_running: bool, args: &Start) -> Result<u8, Failure> {
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
     let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };

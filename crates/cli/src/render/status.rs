@@ -150,8 +150,15 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
             && host.system.is_none()
             && (host.availability() != Availability::In || is_looping)
     };
-    if let Some(HostStatus { host, .. }) = reachable.into_iter().find(is_failing) {
-        let name = &service.service;
+    let name = &service.service;
+    let (unused, failing): (Vec<_>, Vec<_>) =
+        reachable.into_iter().filter(is_failing).partition(|host| host.awaits_balancer());
+    if let Some(HostStatus { host, .. }) = unused.first() {
+        steps.push(format!(
+            "{name} is running on {host}, but its balancer sends it no requests; see the cause above"
+        ));
+    }
+    if let Some(HostStatus { host, .. }) = failing.first() {
         steps.push(format!(
             "{name} is failing on {host}; read its output: `deployinator logs --service {name} --host {host}`"
         ));

@@ -1,4 +1,4 @@
-//! Reads the folders below a release's root to which a service writes.
+//! Reads the folders below a release's root to which a service or its host writes.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -8,8 +8,8 @@ use crate::{section::Section, values::texts};
 
 /// Returns `writable` and `persistent`, each sorted, so that a folder precedes those inside it.
 pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathBuf>)> {
-    let [writable, persistent] =
-        ["writable", "persistent"].map(|key| section.read(key, folders).or(Vec::new()));
+    let writable = section.read("writable", writable_folders).or(Vec::new());
+    let persistent = section.read("persistent", folders).or(Vec::new());
     let (writable, persistent) = (writable?, persistent?);
     // Hosts create folders as root, and must not do so inside one that the service has had access to.
     for outer in &persistent {
@@ -22,6 +22,22 @@ pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathB
         }
     }
     Some((writable, persistent))
+}
+
+pub(super) fn assets(value: &Value) -> Result<PathBuf, String> {
+    value.as_str().and_then(|text| folder(text).ok()).ok_or_else(|| {
+        "must be one folder inside the release, such as \"public/assets\": not its root, and without `..`, `+` or `*`"
+            .into()
+    })
+}
+
+fn writable_folders(value: &Value) -> Result<Vec<PathBuf>, String> {
+    if texts(value)?.iter().any(|text| matches!(text.as_str(), "." | "./" | "/")) {
+        return Err("must list folders inside the release, such as \"tmp\": not its root. \
+                    To let an image write anywhere, replace this key with container = {}"
+            .into());
+    }
+    folders(value)
 }
 
 fn folders(value: &Value) -> Result<Vec<PathBuf>, String> {

@@ -54,6 +54,15 @@ fn each_problem_names_its_line_and_the_way_out() {
         ("writable = ['/']", "service.web.writable: must list folders inside the release"),
         ("writable = ['tmp/../..']", "service.web.writable: must list folders inside the release"),
         ("writable = ['.']", "service.web.writable: must list folders inside the release"),
+        ("assets = ['a']", "service.web.assets: must be one folder inside the release"),
+        ("assets = '../a'", "service.web.assets: must be one folder inside the release"),
+        ("assets = '.'", "service.web.assets: must be one folder inside the release"),
+        ("assets = 'a/b'\nwritable = ['a']", "service.web.assets: overlaps a, "),
+        ("assets = 'a'\npersistent = ['a/b']", "service.web.assets: overlaps a/b, "),
+        ("container = true", "service.web.container: must be a table, not "),
+        ("container = { port = 80 }", "service.web.container.port: no port is mapped"),
+        ("container.image = 'a'", "service.web.container.image: unknown key; valid keys: unused_ports"),
+        ("container.unused_ports = 80", "service.web.container.unused_ports: must be a list of ports"),
         ("persistent = ['a', 'a/b']", "service.web.persistent: a already covers a/b"),
     ] {
         let found = read(&format!("[service.web]\n{line}")).unwrap_err();
@@ -94,4 +103,22 @@ fn a_balancer_needs_a_port_from_the_host_or_the_release() {
     let own = host("balancer = { kind = 'program', command = ['/bin/true'] }");
     assert!(own.conflict(&Definition::default()).unwrap().starts_with("its balancer needs a port"));
     assert_eq!(own.conflict(&Definition { port: Some(9000), ..Definition::default() }), None);
+}
+
+#[test]
+fn container_is_recorded_and_replaces_writable() {
+    for key in ["container = {}", "[service.web.container]"] {
+        let application = read(&format!("[service.web]\nwritable = ['tmp']\n{key}")).unwrap();
+        assert_eq!(application.services, [Definition { container: true, ..Definition::default() }]);
+        assert!(application.matches(&application.record));
+        assert_eq!(application.record.newest_key().unwrap().name(), "container");
+        assert!(application.services[0].needs_image().unwrap().contains("push an image"));
+    }
+    assert!(read("[service.web]\nwritable = ['.']").unwrap_err().contains("container = {}"));
+}
+
+#[test]
+fn assets_need_a_fleet_level() {
+    let application = read("[service.web]\nassets = 'public/assets'").unwrap();
+    assert_eq!(application.record.newest_key().unwrap().name(), "assets");
 }

@@ -27,6 +27,7 @@ mod metadata;
 mod monitoring;
 mod mutants;
 mod nix;
+mod node;
 mod package;
 mod proxies;
 mod python;

@@ -11,16 +11,35 @@ use model::{Release, ServiceName, host::Ledger};
 use ports::supervisor::Limits;
 use supervisor::{account, limits};
 
-use super::{image, listeners::variable, listeners_at, service::addresses, with_owner};
-use crate::{images::Images, ledger, writable::Folders};
+use super::{image, listeners_at, service::addresses, with_owner};
+use crate::{
+    ledger,
+    resolved::{Resolver, Runtime},
+    writable::Folders,
+};
 
-/// Why this host cannot run the service as the release defines it. `beside` is the policy key, if a push changes it.
+/// The details of a push. Checks after the push use the default.
+#[derive(Debug, Default)]
+pub struct PushOptions {
+    /// The policy key, if the push changes it.
+    pub beside: Option<bool>,
+    pub services: Vec<ServiceName>,
+}
+
+impl PushOptions {
+    /// Whether the release is meant for this service. An image without a manifest fits any, so only the push can tell.
+    pub(super) fn includes(&self, release: &Release, service: &ServiceName) -> bool {
+        self.services.contains(service) || release.services().any(|it| it.name == *service)
+    }
+}
+
+/// Why this host cannot run the service as the release defines it.
 #[must_use]
 pub fn obstacle(
     settings: &Settings,
     name: &ServiceName,
     release: &Release,
-    beside: Option<bool>,
+    push: &PushOptions,
 ) -> Option<String> {
     let host = settings.services.get(name)?;
     let definition = match Definition::of(release, name, &host.host_keys) {
@@ -48,13 +67,13 @@ pub fn obstacle(
         if let (Some(port), None, None) = (now.port(), next.port(), release.service(name)) {
             return Some(format!("it would lose the port {port} that the current release sets; set service.{name}.port on the hosts"));
         }
-        let overlaps = host.beside.is_some() && beside.unwrap_or(ledger.policy.beside);
+        let overlaps = host.beside.is_some() && push.beside.unwrap_or(ledger.policy.beside);
         let is_serving = !ledger.is_idle();
         let moved = is_serving.then(|| move_obstacle(name, host, (&now, &next), overlaps)).flatten();
         let own = if is_serving { addresses(&now) } else { Vec::new() };
         let added: Vec<_> = addresses(&next).into_iter().filter(|address| !own.contains(address)).collect();
         let is_defined = definition.port.or(definition.instances).is_some();
-        let taken = || is_defined.then(|| taken_port(settings, (name, &next), release, &added)).flatten();
+        let taken = || is_defined.then(|| taken_port(settings, (name, &next), release, push, &added)).flatten();
         // A cgroup may enforce the other limits.
         let Limits { open_files, core_bytes, .. } = definition.limits;
         let excessive = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
@@ -63,7 +82,14 @@ pub fn obstacle(
         let folders = || folder_obstacle(settings, (name, host), (release, &definition), runs_twice);
         moved.or_else(taken).or_else(excessive).or_else(folders)
     })?;
+    let lacks_port = definition.probe.is_some() && host.placed(&definition).port().is_none();
     Some(match release.service(name) {
+        Some(_) if release.services().next().is_none() && lacks_port => format!(
+            "the image exposes only low ports, but it cannot listen below {}; make it listen on PORT, and set a port \
+             such as 8080 in a {} or on the hosts",
+            config::FIRST_UNPRIVILEGED_PORT,
+            manifest::FILE
+        ),
         Some(_) if release.services().next().is_none() => format!(
             "the image has no {} that defines {name}, so its EXPOSE applies: {problem}",
             manifest::FILE
@@ -133,6 +159,21 @@ pub fn as_serving(settings: &Settings, name: &ServiceName, host: &Service) -> Se
     placed(host, name, ledger.front_release())
 }
 
+/// The ports of all instances, on both sides.
+#[must_use]
+pub fn assigned_ports(service: &Service) -> BTreeSet<u16> {
+    service
+        .port()
+        .into_iter()
+        .chain(service.beside)
+        .flat_map(|first| instance_ports(first, service))
+        .collect()
+}
+
+fn instance_ports(first: u16, service: &Service) -> impl Iterator<Item = u16> {
+    (first..=u16::MAX).take(service.instances.into())
+}
+
 fn move_obstacle(
     name: &ServiceName,
     host: &Service,
@@ -170,35 +211,33 @@ fn taken_port(
     settings: &Settings,
     (name, next): (&ServiceName, &Service),
     release: &Release,
+    push: &PushOptions,
     added: &[SocketAddr],
 ) -> Option<String> {
     let mut reserved = BTreeMap::from([(settings.agent.listen.port(), "the agent".to_owned())]);
     reserved
         .extend(settings.metrics.map(|metrics| (metrics.listen.port(), "the agent's metrics".to_owned())));
-    let range = |first: u16, service: &Service| (first..=u16::MAX).take(service.instances.into());
     reserved.extend(
         next.beside
             .into_iter()
-            .flat_map(|first| range(first, next))
+            .flat_map(|first| instance_ports(first, next))
             .map(|port| (port, "its own beside".to_owned())),
     );
     for (other, host) in &settings.services {
         if let Some(Balancer::Check(check)) = &host.balancer {
             reserved.insert(check.listen.port(), format!("the health check of {other}"));
         }
-        let pushed = release.service(other).map(|_| placed(host, other, Some(release)));
+        let pushed = push.includes(release, other).then(|| placed(host, other, Some(release)));
         for service in pushed.into_iter().chain([as_serving(settings, other, host)]).filter(|_| other != name)
         {
-            let ports =
-                service.port().into_iter().chain(service.beside).flat_map(|first| range(first, &service));
+            let ports = assigned_ports(&service).into_iter();
             reserved.extend(ports.map(|port| (port, format!("the service {other}"))));
         }
     }
     let keepers = ledger::service_dir(&settings.agent.state_dir, name);
     let listener = || {
         let foreign = listeners_at(added).into_iter().map(with_owner).find(|found| {
-            let service = found.owner.as_ref().and_then(|owner| variable(owner.pid, "DEPLOYINATOR_SERVICE"));
-            service.as_deref() != Some(name.as_str()) && !found.is_passed_to_service(Some(&keepers))
+            found.service().as_ref() != Some(name) && !found.is_passed_to_service(Some(&keepers))
         })?;
         Some((foreign.address.port(), foreign.to_string()))
     };
@@ -215,6 +254,9 @@ fn folder_obstacle(
     runs_twice: bool,
 ) -> Option<String> {
     definition.persistent.first()?;
+    if let Some(obstacle) = crate::sharing::obstacle(settings, name, release) {
+        return Some(obstacle);
+    }
     let check = |folders: &Folders<'_>| {
         let moving = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
             format!(
@@ -225,13 +267,12 @@ fn folder_obstacle(
         });
         folders.obstacle(definition).or(moving)
     };
-    if release.id.is_image() {
-        // Its user is known only once it is unpacked.
-        let images =
-            Some(Images::of(&settings.agent.state_dir, name)).filter(|it| it.root(&release.id).exists())?;
-        return images.open(&release.id).ok()?.folders(check);
+    let resolver = Resolver::new(settings, name, host);
+    // An image's user is known only once it is unpacked.
+    if let Runtime::Container(image) = resolver.runtime(release, &resolver.staged(release)).ok()? {
+        return image.folders(check);
     }
     let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
     let account = login.as_ref().map(|login| &login.account);
-    check(&Folders { state: &settings.agent.state_dir, service: name, account, working_directory: None })
+    check(&Folders { state: &settings.agent.state_dir, service: name, account, image: None })
 }

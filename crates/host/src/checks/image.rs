@@ -8,23 +8,27 @@ use std::{
     process::{Command, Stdio},
 };
 
-use config::{Definition, Programs, Service, Tasks};
-use model::Release;
+use config::{Definition, Programs, Service};
 use ociimage::{Directory, Files as _, Platform};
 use ports::supervisor::{Container, Mount};
 use supervisor::container::{self, Mode, Spec};
 
-use super::{Findings, has_acl};
+use super::has_acl;
 use crate::{
-    environment::ReleaseVariables,
-    images::{self, Image, Images},
+    images::{self, Image},
     own_program,
+    resolved::{Program, ResolvedService},
 };
+
+/// The lowest port on which an image can listen.
+pub(super) fn lowest_port() -> u16 {
+    let lowest = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").ok();
+    lowest.and_then(|text| text.trim().parse().ok()).unwrap_or(config::FIRST_UNPRIVILEGED_PORT)
+}
 
 /// Why the service, with the port that it would get, cannot run any image here.
 pub(super) fn host_obstacle(placed: &Service) -> Option<String> {
-    let lowest = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").ok();
-    let lowest = lowest.and_then(|text| text.trim().parse().ok()).unwrap_or(config::FIRST_UNPRIVILEGED_PORT);
+    let lowest = lowest_port();
     let low = placed.port().into_iter().chain(placed.beside).find(|port| *port < lowest);
     let low = low.filter(|_| !placed.programs.holds_socket).map(|port| {
         format!("an image cannot listen on port {port}, which is below {lowest}; give the service a higher port, or socket activation")
@@ -33,41 +37,23 @@ pub(super) fn host_obstacle(placed: &Service) -> Option<String> {
 }
 
 /// Checks an unpacked image, and then has runc create its container without starting the program.
-pub(crate) fn check_image(
-    images: &Images,
-    programs: &Programs,
-    (variables, of_release): (&BTreeMap<String, String>, &ReleaseVariables),
-    (release, root): (&Release, &Path),
-    definition: &Definition,
-) -> Findings {
-    if !images.root(&release.id).exists() {
-        return Findings::default();
+pub(super) fn check(service: &ResolvedService, image: &Image, migrates: bool) -> Result<(), String> {
+    if let Some(obstacle) = obstacle(image, &service.programs, &service.definition) {
+        return Err(obstacle);
     }
-    let check = || {
-        let image = images.open(&release.id)?;
-        if let Some(obstacle) = obstacle(&image, programs, definition) {
-            return Err(obstacle);
-        }
-        let mut variables =
-            of_release.add_to(&of_release.over_image(variables, &image), root).unwrap_or_default();
-        variables.extend(supervisor::environment::read(&programs.environment_files).unwrap_or_default());
-        // runc needs no other variable, and its messages could quote a secret.
-        variables.retain(|name, _| name == "PATH");
-        let serve = image.serve_argv(programs, definition);
-        let migrate = Tasks::of(release)?
-            .migrate
-            .map(|it| image.config.argv(definition.entrypoint.as_deref(), Some(&it)));
-        let migrate = migrate.filter(|argv| argv.first() != serve.first());
-        // A persistent folder is created at its first start.
-        let folders = image.folder_mounts(definition)?.into_iter().filter(|it| it.source.exists()).collect();
-        let spec = Spec::new(
-            image.container([folders, programs.mounts.clone()].concat())?,
-            image.config.working_directory,
-            Mode::Trial,
-        );
-        [serve].iter().chain(&migrate).try_for_each(|argv| trial(&spec, argv, &variables))
-    };
-    check().err().map(Findings::obstacle).unwrap_or_default()
+    // runc needs no other variable, and its messages could quote a secret.
+    let variables = BTreeMap::from([("PATH".to_owned(), service.search_path())]);
+    let mut container = image.container(service)?;
+    // A persistent folder is created at its first start.
+    container.mounts.retain(|mount| mount.source.exists());
+    let spec = Spec::new(container, service.working_directory(), Mode::Trial);
+    let serve = service.argv(Program::Serve).map_err(|error| error.to_string())?;
+    trial(&spec, &serve, &variables)?;
+    // Another service of the release may be the one that migrates.
+    match service.argv(Program::Migrate) {
+        Ok(migrate) if migrates && migrate.first() != serve.first() => trial(&spec, &migrate, &variables),
+        _ => Ok(()),
+    }
 }
 
 fn obstacle(image: &Image, programs: &Programs, definition: &Definition) -> Option<String> {

@@ -8,19 +8,20 @@ mod capacity;
 pub mod definition;
 mod disk;
 mod executable;
+pub mod exposed_ports;
 mod image;
 mod inner_ports;
 mod listeners;
+pub mod open_ports;
 pub mod service;
 
 use std::{
-    collections::BTreeMap,
     fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
-use config::{Definition, Programs, Tasks};
+use config::Programs;
 use manifest::is_executable;
 use model::Release;
 use ports::{fault::Chain, supervisor::Account};
@@ -30,12 +31,11 @@ use supervisor::{
     environment, limits,
 };
 
-use crate::environment::ReleaseVariables;
+use crate::resolved::{ResolveError, ResolvedService, Resolver, Runtime};
 
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
     disk::needs_reserve,
-    image::check_image,
     inner_ports::missing_ports,
     listeners::{Listener, listeners_at, variable, with_owner},
 };
@@ -123,63 +123,51 @@ pub(crate) fn taken(by: &Listener) -> String {
     )
 }
 
-/// The programs of a release that a service needs.
-#[derive(Debug, Default)]
-pub(crate) struct EntryPoints {
-    /// The program that the release defines in place of `bin/serve`.
-    serve: Option<String>,
-    migrate: Option<String>,
-    pub(crate) migrates: bool,
-    /// The release defines services, so it may lack `bin/serve`.
-    is_defined: bool,
-}
-
-impl EntryPoints {
-    pub(crate) fn of(release: &Release, definition: &Definition) -> Self {
-        let program = |words: Option<Vec<String>>| words?.into_iter().next();
-        Self {
-            serve: program(definition.command.clone()),
-            migrate: program(Tasks::of(release).unwrap_or_default().migrate),
-            migrates: release.migrates,
-            is_defined: release.definition.is_some(),
-        }
-    }
-}
-
 /// Resolves a program that a release names. A bare name that is not in the release's root is left for a search of `PATH`.
 pub(crate) fn defined_program(root: &Path, program: &str) -> PathBuf {
     let own = root.join(program);
     if program.contains('/') || is_executable(&own) { own } else { program.into() }
 }
 
-/// Checks the programs of the release in `root`. Ignores which users may run them: the store sets that before a start.
-pub(crate) fn check_release(
-    programs: &Programs,
-    variables: &BTreeMap<String, String>,
-    release_variables: &ReleaseVariables,
-    root: &Path,
-    entry_points: &EntryPoints,
-) -> Findings {
+/// Checks that the release in `root` can serve, and with `migrates` that it can migrate. One that is not staged passes.
+pub(crate) fn check_release(resolver: &Resolver, release: &Release, root: &Path, migrates: bool) -> Findings {
+    let service = match resolver.resolve(release, root) {
+        Ok(service) => service,
+        Err(ResolveError::Image(why)) => return Findings::obstacle(why),
+        // `definition::obstacle` reports an invalid definition, and the store verifies the files before a start.
+        Err(ResolveError::Definition(_) | ResolveError::NotUnpacked | ResolveError::Variables(_)) => {
+            return Findings::default();
+        }
+    };
+    match &service.runtime {
+        Runtime::Host { .. } => check_programs(&service, migrates),
+        Runtime::Container(image) => {
+            image::check(&service, image, migrates).err().map(Findings::obstacle).unwrap_or_default()
+        }
+    }
+}
+
+/// Checks the programs that run on the host. Ignores which users may run them: the store sets that before a start.
+fn check_programs(service: &ResolvedService, migrates: bool) -> Findings {
+    let ResolvedService { release, staged: root, definition, tasks, programs, .. } = service;
     if !root.is_dir() {
         return Findings::default();
     }
-    // Ignore an invalid manifest. Only an older agent would have accepted a push with one.
-    let variables = release_variables.add_to(variables, root).unwrap_or_else(|_| variables.clone());
-    let read = environment::read(&programs.environment_files).unwrap_or_default();
-    let path = read.get("PATH").or_else(|| variables.get("PATH"));
+    let path = service.search_path();
     let context = executable::ExecContext {
         directory: programs.working_directory.as_deref().unwrap_or(root),
-        path: path.map_or("", String::as_str),
+        path: &path,
     };
+    let defined = definition.command.as_ref().and_then(|words| words.first());
     let check = |name: &str| executable::check(&root.join(name), name, &context);
-    let serve = match (programs.command.as_ref().and_then(|words| words.first()), &entry_points.serve) {
+    let serve = match (programs.command.as_ref().and_then(|words| words.first()), defined) {
         // The store guarantees only bin/serve.
         (Some(name), _) if !is_executable(&root.join(name)) => Findings::obstacle(format!(
             "the release has no executable {name}; service.NAME.command must name a program that both the current and the next release have"
         )),
         (Some(name), _) => check(name),
         (None, Some(name)) => check_defined(root, name, &context),
-        (None, None) if entry_points.is_defined && !root.join("bin/serve").exists() => {
+        (None, None) if release.definition.is_some() && !root.join("bin/serve").exists() => {
             Findings::obstacle(format!(
                 "the release's {} does not define this service; add a [service.NAME] table, or leave the service out of the push",
                 manifest::FILE
@@ -187,8 +175,8 @@ pub(crate) fn check_release(
         }
         (None, None) => check("bin/serve"),
     };
-    match &entry_points.migrate {
-        _ if !entry_points.migrates => serve,
+    match tasks.migrate.as_ref().and_then(|words| words.first()) {
+        _ if !migrates => serve,
         Some(name) => serve.and(check_defined(root, name, &context)),
         None => serve.and(check("bin/migrate")),
     }
@@ -228,7 +216,7 @@ fn is_closed(account: &Account, path: &Path) -> bool {
     account.uid != 0 && path.ancestors().any(|step| closed(step) && !has_acl(step))
 }
 
-fn has_acl(path: &Path) -> bool {
+pub(crate) fn has_acl(path: &Path) -> bool {
     let lists = ["system.posix_acl_access", "system.nfs4_acl"];
     lists.iter().any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| 0 < size))
 }

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path};
 
-use config::{Definition, Programs, Service, Settings, Store};
+use config::{Programs, Service, Settings, Store};
 use model::{Release, ServiceName};
 use ports::ProbeSpec;
 use supervisor::{
@@ -10,8 +10,8 @@ use supervisor::{
     cgroup::{self, CgroupError, Delegation},
 };
 
-use super::{Directories, EntryPoints, Findings};
-use crate::{environment, images::Images, instances, ledger, signatures};
+use super::{Directories, Findings};
+use crate::{instances, ledger, resolved::Resolver, signatures};
 
 /// Warnings about the directories that all services use.
 #[must_use]
@@ -71,24 +71,9 @@ fn check_release(
     (release, root): (&Release, &Path),
     migrates: bool,
 ) -> Findings {
-    let variables = environment::of(&settings.agent.host, name, service);
-    let of_release = environment::ReleaseVariables::new(settings, name, service);
-    let definition = Definition::of(release, name, &service.host_keys).unwrap_or_default();
-    let found = if release.id.is_image() {
-        let images = Images::of(&settings.agent.state_dir, name);
-        super::check_image(
-            &images,
-            &service.programs,
-            (&variables, &of_release),
-            (release, root),
-            &definition,
-        )
-    } else {
-        let entry_points = EntryPoints { migrates, ..EntryPoints::of(release, &definition) };
-        super::check_release(&service.programs, &variables, &of_release, root, &entry_points)
-    };
+    let found = super::check_release(&Resolver::new(settings, name, service), release, root, migrates);
     found.and(
-        super::definition::obstacle(settings, name, release, None)
+        super::definition::obstacle(settings, name, release, &super::definition::PushOptions::default())
             .map(Findings::obstacle)
             .unwrap_or_default(),
     )

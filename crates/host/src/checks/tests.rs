@@ -34,8 +34,28 @@ impl Release {
     }
 
     fn found_with(&self, programs: &Programs) -> Findings {
-        let variables = BTreeMap::from([("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())]);
-        check_release(programs, &variables, &Default::default(), self.0.path(), &EntryPoints::default())
+        self.check(programs, false)
+    }
+
+    fn check(&self, programs: &Programs, migrates: bool) -> Findings {
+        let root = self.0.path();
+        let resolver = Resolver {
+            service: None,
+            host_keys: [].into(),
+            programs: programs.clone(),
+            variables: [("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())].into(),
+            release_variables: crate::environment::ReleaseVariables::default(),
+            directories: Directories { releases: root.into(), state: root.into() },
+        };
+        let release = model::Release {
+            id: "a".parse().unwrap(),
+            source: "a".into(),
+            migrates,
+            schema: None,
+            definition: None,
+            secrets: None,
+        };
+        check_release(&resolver, &release, root, migrates)
     }
 
     /// Starts the program as a keeper would. Returns whether it exited with 0.
@@ -151,15 +171,7 @@ fn an_unknown_format_is_a_warning() {
 fn a_migration_is_checked_if_there_is_one() {
     let release = Release::new(b"#!/bin/sh\n");
     release.write("migrate", b"#!/opt/none/psql\n");
-    let migrates = |migrates| {
-        check_release(
-            &Programs::default(),
-            &BTreeMap::new(),
-            &Default::default(),
-            release.0.path(),
-            &EntryPoints { migrates, ..EntryPoints::default() },
-        )
-    };
+    let migrates = |migrates| release.check(&Programs::default(), migrates);
     assert_eq!(migrates(false), Findings::default());
     assert!(migrates(true).obstacles[0].contains("the first line of bin/migrate"));
 }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    path::PathBuf,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -13,9 +13,16 @@ use ports::{
     ProbeSpec, Prober,
     supervisor::{Observation, Process, Readiness},
 };
+use supervisor::container::{Mode, Spec};
 
 use super::{ProbeContext, world::World};
-use crate::{checks, instances::Selection, isolation, writable};
+use crate::{
+    checks::{self, definition::PushOptions, exposed_ports},
+    instances::Selection,
+    isolation,
+    resolved::Runtime,
+    writable,
+};
 
 /// Builds the prober of some instances.
 pub type MakeProber = Arc<dyn Fn(Selection, &ProbeContext) -> Arc<dyn Prober> + Send + Sync>;
@@ -71,17 +78,15 @@ impl Definitions {
         self.unchanged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The release's definition, without the keys that the host sets.
-    pub(crate) fn of(&self, release: &Release) -> Result<Definition, String> {
-        self.service
-            .as_ref()
-            .map_or_else(|| Ok(Definition::default()), |name| Definition::of(release, name, &self.host_keys))
-    }
-
     /// The release that serves, or is about to.
     #[must_use]
     pub fn front(&self) -> Option<(Release, Definition)> {
         self.lock().first().cloned()
+    }
+
+    /// The ledger's releases.
+    pub(super) fn releases(&self) -> Vec<Release> {
+        self.lock().iter().map(|(release, _)| release.clone()).collect()
     }
 
     /// Whether the probe of the front release comes from its definition.
@@ -113,18 +118,33 @@ impl Definitions {
 
     /// The checks that `checks::definition` makes for one release. Blocks.
     pub(super) fn obstacle(&self, release: &Release) -> Option<String> {
-        checks::definition::obstacle(&self.read_settings.as_ref()?(), self.service.as_ref()?, release, None)
+        checks::definition::obstacle(
+            &self.read_settings.as_ref()?(),
+            self.service.as_ref()?,
+            release,
+            &PushOptions::default(),
+        )
+    }
+
+    /// Why an exposed port blocks the image that is staged in `root`, if one does. Blocks.
+    pub(super) fn exposed_port_obstacle(&self, release: &Release, root: &Path) -> Option<String> {
+        let service = self.service.as_ref()?;
+        Definition::of(release, service, &self.host_keys).ok().filter(|definition| definition.container)?;
+        let exposed = exposed_ports::of_image(ociimage::Config::read(root).ok()?);
+        let settings = self.read_settings.as_ref()?();
+        exposed_ports::check(&settings, service, release, &PushOptions::default(), &exposed).obstacle
     }
 }
 
 impl World {
     /// Takes note of the ledger's releases. Call it before any effect that follows a change of the ledger.
     pub(crate) fn follow(&self, ledger: &Ledger) {
+        let resolver = self.resolver();
         let mut in_use: Vec<(Release, Definition)> = Vec::new();
         for release in ledger.front_release().into_iter().chain(ledger.releases()) {
             if in_use.iter().all(|(known, _)| known.id != release.id) {
                 // The start reports an invalid definition.
-                in_use.push((release.clone(), self.definitions.of(release).unwrap_or_default()));
+                in_use.push((release.clone(), resolver.definition(release).unwrap_or_default()));
             }
         }
         if let Some(responder) = &self.responder {
@@ -137,50 +157,33 @@ impl World {
         });
     }
 
-    /// The directory in which this service runs a release: the release itself, its mirror, or its unpacked image.
-    pub(crate) fn root_of(&self, release: &Release) -> PathBuf {
-        if let Some(images) = self.images().filter(|_| release.id.is_image()) {
-            return images.root(&release.id);
-        }
-        let directories = &self.site.directories;
-        let has_folders = |_: &&ServiceName| self.definitions.of(release).is_ok_and(|it| it.has_folders());
-        match self.definitions.service.as_ref().filter(has_folders) {
-            Some(service) => writable::mirror_of(&directories.state, service, &release.id),
-            None => directories.releases.join(release.id.as_str()),
-        }
-    }
-
     /// The host's probe, or else that of the release. A release's command runs in the release, with its variables.
     pub(super) fn prober_of(&self, running: Option<&(Release, Definition)>) -> Result<Option<Probe>, String> {
         let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober) else {
             return Ok(self.prober.clone());
         };
-        let mut context = ProbeContext {
-            environment: self.environment.clone(),
-            programs: self.programs.clone(),
-            container: None,
-        };
-        context.programs.environment_files.extend(self.secrets_file(release));
         let mut spec = match (&self.prober, &definition.probe) {
             (Some((_, own @ ProbeSpec::Command { .. })), _) if release.secrets.is_some() => own.clone(),
             (None, Some(defined)) => defined.clone(),
             _ => return Ok(self.prober.clone()),
         };
+        let resolver = self.resolver();
+        let mut service = resolver.host_only(release);
+        let mut container = None;
         if let (ProbeSpec::Command { argv, .. }, None) = (&mut spec, &self.prober) {
-            if release.id.is_image() {
-                self.probe_in_image(release, definition, &mut context)?;
-            } else {
-                let root = self.root_of(release);
-                argv[0] = checks::defined_program(&root, &argv[0]).display().to_string();
-                context
-                    .environment
-                    .insert(crate::environment::ROOT_VARIABLE.into(), root.display().to_string());
-                context.programs.working_directory.get_or_insert(root);
+            service = resolver.resolve(release, &service.staged).map_err(|error| error.to_string())?;
+            let directory = service.working_directory();
+            match &service.runtime {
+                Runtime::Host { root } => {
+                    argv[0] = checks::defined_program(root, &argv[0]).display().to_string();
+                    service.programs.working_directory = Some(directory);
+                }
+                Runtime::Container(image) => {
+                    container = Some(Spec::new(image.container(&service)?, directory, Mode::Streams));
+                }
             }
-            let staged = self.site.directories.releases.join(release.id.as_str());
-            let added = self.site.release_variables.add_to(&context.environment, &staged);
-            context.environment = added.map_err(|error| error.to_string())?;
         }
+        let context = ProbeContext { environment: service.variables, programs: service.programs, container };
         Ok(Some((make(self.selected.clone(), &context), spec)))
     }
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use config::{Definition, Tasks};
+use config::Definition;
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
@@ -15,7 +15,7 @@ use model::{
 };
 use ports::{
     Fault, FaultKind,
-    supervisor::{Container, ExecOptions, KillMode, Launch, Readiness, StopSignal},
+    supervisor::{ExecOptions, KillMode, Launch, Readiness, StopSignal},
 };
 use supervisor::{
     account::{self, Login},
@@ -23,7 +23,10 @@ use supervisor::{
 };
 
 use super::world::World;
-use crate::{checks, environment::ROOT_VARIABLE, writable::Folders};
+use crate::{
+    resolved::{Program, ResolveError, ResolvedService, Runtime},
+    writable::Folders,
+};
 
 /// The program that a launch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,18 +37,6 @@ pub(crate) enum Purpose<'a> {
     Task(TaskStep),
     /// An operator's program, with its arguments.
     Command(&'a str, &'a [String]),
-}
-
-/// The parts of a launch that differ between a directory and an image.
-pub(super) struct Process {
-    pub(super) definition: Definition,
-    pub(super) program: PathBuf,
-    pub(super) arguments: Vec<String>,
-    pub(super) working_directory: PathBuf,
-    /// The variables to which those of the manifest are added.
-    pub(super) variables: BTreeMap<String, String>,
-    pub(super) login: Option<Login>,
-    pub(super) container: Option<Container>,
 }
 
 impl World {
@@ -59,28 +50,35 @@ impl World {
         purpose: Purpose<'_>,
     ) -> Result<Launch, Fault> {
         // A release must not be able to redirect or disable its own backup, by variables or by files in the working directory.
-        let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
-        let (definition, tasks) =
-            root.as_deref().map(|root| self.definition(release, root)).transpose()?.unwrap_or_default();
-        // A mirror must be closed before it gets its first file.
-        let mirror = self.root_of(release);
-        if definition.has_folders()
-            && !release.id.is_image()
-            && mirror.parent().is_some_and(|parent| !parent.exists())
-        {
-            let _ = Folders::create_parents(&mirror);
-            self.isolate(release).await;
-        }
-        let process = match &root {
-            Some(_) if release.id.is_image() => self.in_image(release, purpose, definition, &tasks).await?,
-            _ => self.on_host(release, root.clone(), purpose, definition, &tasks).await?,
+        let is_backup = matches!(purpose, Purpose::Task(step) if step.task.is_backup());
+        let service = if is_backup {
+            self.resolver().host_only(release)
+        } else {
+            self.resolve_checked(release, &root)?
         };
+        if let Purpose::Task(step) = purpose {
+            self.check_task(step)?;
+        }
+        let mut login = None;
+        let mut container = None;
+        match &service.runtime {
+            Runtime::Host { root } => {
+                login = self.login().await?;
+                if release.definition.is_some() && !is_backup {
+                    self.prepare_folders(&service, root, &mut login).await?;
+                }
+            }
+            Runtime::Container(image) => container = Some(self.prepare_container(&service, image).await?),
+        }
+        if purpose == Purpose::Serve && service.definition.assets.is_some() {
+            self.share_assets(Some(&release.id)).await;
+        }
+        let (program, arguments) = command(&service, purpose)?;
         self.isolate(release).await;
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
-        let secrets_file = self.secrets_file(release);
-        if let Some(file) = secrets_file.as_ref().filter(|file| !file.path.exists()) {
+        if let Some(file) = self.secrets_file(release).filter(|file| !file.path.exists()) {
             let assigned = self.site.assignments.borrow().clone();
             let why = match &self.definitions.service {
                 Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => format!(
@@ -96,12 +94,16 @@ impl World {
         }
         // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
-        let mut environment = self.environment(release, root.as_deref(), &process)?;
+        let working_directory = service.working_directory();
+        let ResolvedService { definition, programs, variables: mut environment, .. } = service;
+        if let Some(login) = &login {
+            add_login_defaults(login, &mut environment);
+        }
+        environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
         if let Purpose::Task(step) = purpose {
             add_task_variables(fence, step, release, &mut environment);
         }
-        let Process { definition, program, arguments, working_directory, login, container, .. } = process;
-        let (serves, programs) = (purpose == Purpose::Serve, definition.programs(&self.programs));
+        let serves = purpose == Purpose::Serve;
         Ok(Launch {
             fence,
             release: release.id.clone(),
@@ -116,7 +118,7 @@ impl World {
                     Readiness::Up
                 },
                 account: login.map(|login| login.account),
-                environment_files: programs.environment_files.into_iter().chain(secrets_file).collect(),
+                environment_files: programs.environment_files,
                 limits: cgroup::enforceable(&programs.limits, self.cgroups.as_ref()).0,
                 cgroup: self.cgroups.as_ref().ok().map(|found| found.base().to_owned()),
                 stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },
@@ -127,81 +129,60 @@ impl World {
         })
     }
 
-    /// A process that runs on the host itself. `root` is `None` for a backup.
-    async fn on_host(
-        &self,
-        release: &Release,
-        root: Option<PathBuf>,
-        purpose: Purpose<'_>,
-        definition: Definition,
-        tasks: &Tasks,
-    ) -> Result<Process, Fault> {
-        let mut login = self.login().await?;
-        let is_backup = root.is_none();
-        let root = match root {
-            Some(root) if release.definition.is_some() => {
-                self.prepare_folders(release, root, &definition, &mut login).await?
-            }
-            root => root.unwrap_or_else(|| "/".into()),
-        };
-        let (program, arguments) = self.command(purpose, &root, &definition, tasks)?;
-        let mut variables = self.environment.clone();
-        if !is_backup {
-            variables.insert(ROOT_VARIABLE.into(), root.display().to_string());
+    /// Resolves the fleet's record of the release, once it is known to match the files in `root`.
+    fn resolve_checked(&self, release: &Release, root: &Path) -> Result<ResolvedService, Fault> {
+        if release.definition.is_some() {
+            let checked = self.site.release_variables.check_definition(release, root);
+            checked.map_err(|why| Fault::new(FaultKind::Permanent, "check the release", why))?;
         }
-        let working_directory = self.programs.working_directory.clone().unwrap_or(root);
-        Ok(Process { definition, program, arguments, working_directory, variables, login, container: None })
+        self.resolver().resolve(release, root).map_err(|error| {
+            let attempted = match error {
+                ResolveError::Definition(_) => "check the release",
+                ResolveError::NotUnpacked | ResolveError::Image(_) => "prepare the container",
+                ResolveError::Variables(_) => "read the release's variables",
+            };
+            Fault::new(FaultKind::Permanent, attempted, error)
+        })
     }
 
-    /// The fleet's record of the release's definition, once it is known to match the files in `root`.
-    fn definition(&self, release: &Release, root: &Path) -> Result<(Definition, Tasks), Fault> {
-        let read = || {
-            if release.definition.is_some() {
-                self.site.release_variables.check_definition(release, root)?;
-            }
-            Ok::<_, String>((self.definitions.of(release)?, Tasks::of(release)?))
-        };
-        read().map_err(|why| Fault::new(FaultKind::Permanent, "check the release", why))
-    }
-
-    /// Creates the writable folders, and a home directory if the account has none. Returns the root to run in.
+    /// Creates the writable folders below `root`, and a home directory if the account has none.
     async fn prepare_folders(
         &self,
-        release: &Release,
-        root: PathBuf,
-        definition: &Definition,
+        resolved: &ResolvedService,
+        root: &Path,
         login: &mut Option<Login>,
-    ) -> Result<PathBuf, Fault> {
-        let Some(service) = self.definitions.service.clone() else { return Ok(root) };
-        let (state, release, definition) =
-            (self.site.directories.state.clone(), release.clone(), definition.clone());
-        let (mut own, may_take_over) = (login.clone(), self.may_take_over(&definition).await);
+    ) -> Result<(), Fault> {
+        let Some(service) = self.definitions.service.clone() else { return Ok(()) };
+        let ResolvedService { release, staged, definition, .. } = resolved.clone();
+        // A mirror must be closed before it gets its first file.
+        if definition.has_folders() && !root.exists() {
+            let _ = Folders::create_parents(root);
+            self.isolate(&release).await;
+        }
+        let state = self.site.directories.state.clone();
+        let mut own = login.clone();
+        let may_take_over = self.may_take_over(&definition).await;
         let prepare = move || {
             let account = own.as_ref().map(|login| login.account.clone());
-            let folders = Folders {
-                state: &state,
-                service: &service,
-                account: account.as_ref(),
-                working_directory: None,
-            };
+            let folders =
+                Folders { state: &state, service: &service, account: account.as_ref(), image: None };
             if let Some(login) = own.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
             {
                 login.home = Some(folders.home()?);
             }
-            let root =
-                if definition.has_folders() { folders.mirror(&release, &root, &definition)? } else { root };
+            if definition.has_folders() {
+                folders.mirror(&release, &staged, &definition)?;
+            }
             if may_take_over {
                 folders.take_over(&definition)?;
             }
-            Ok::<_, io::Error>((root, own))
+            Ok::<_, io::Error>(own)
         };
         let attempted = "create the service's writable folders";
         let prepared = tokio::task::spawn_blocking(prepare).await;
         let prepared = prepared.map_err(|ended| Fault::new(FaultKind::Transient, attempted, ended))?;
-        let (root, with_home) =
-            prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
-        *login = with_home;
-        Ok(root)
+        *login = prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
+        Ok(())
     }
 
     /// Whether the persistent folders may change their owner, because no process of the service needs them.
@@ -215,43 +196,8 @@ impl World {
         processes.all(|process| *process == ports::supervisor::Process::Stopped)
     }
 
-    fn command(
-        &self,
-        purpose: Purpose<'_>,
-        root: &Path,
-        definition: &Definition,
-        tasks: &Tasks,
-    ) -> Result<(PathBuf, Vec<String>), Fault> {
-        Ok(match (purpose, self.programs.command.as_deref()) {
-            (Purpose::Serve, Some([program, arguments @ ..])) => (root.join(program), arguments.to_vec()),
-            (Purpose::Serve, _) => defined_or(root, definition.command.as_deref(), "bin/serve"),
-            (Purpose::Task(step), _) => self.task_command(step, root, tasks)?,
-            (Purpose::Command(path, arguments), _) if path.contains('/') => {
-                (root.join(path), arguments.to_vec())
-            }
-            // The child searches `PATH`, after it has changed its user.
-            (Purpose::Command(name, arguments), _) => (name.into(), arguments.to_vec()),
-        })
-    }
-
-    fn task_command(
-        &self,
-        step: TaskStep,
-        root: &Path,
-        tasks: &Tasks,
-    ) -> Result<(PathBuf, Vec<String>), Fault> {
-        self.check_task(step)?;
-        Ok(match (self.programs.before_migrate.as_deref(), step.task) {
-            (Some([program, arguments @ ..]), task) if task.is_backup() => {
-                (program.into(), arguments.to_vec())
-            }
-            (_, Task::Contract) => defined_or(root, tasks.contract.as_deref(), "bin/contract"),
-            _ => defined_or(root, tasks.migrate.as_deref(), "bin/migrate"),
-        })
-    }
-
     /// Checks that the task agrees with this host's `before_migrate`.
-    pub(super) fn check_task(&self, step: TaskStep) -> Result<(), Fault> {
+    fn check_task(&self, step: TaskStep) -> Result<(), Fault> {
         let why = match (self.programs.before_migrate.is_some(), step.task.is_backup()) {
             (false, true) => "it is no longer configured on this host",
             (true, false) if !step.backed_up => {
@@ -272,34 +218,26 @@ impl World {
             Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
         }
     }
-
-    /// The process's own variables, plus the login defaults and the variables of the release in `root`.
-    fn environment(
-        &self,
-        release: &Release,
-        root: Option<&Path>,
-        Process { variables, login, .. }: &Process,
-    ) -> Result<BTreeMap<String, String>, Fault> {
-        let unusable = |error| Fault::new(FaultKind::Permanent, "read the release's variables", error);
-        // A release without a schema has no variables, or was pushed through an agent that ignored its manifest.
-        let mut environment = match root.filter(|_| release.schema.is_some()) {
-            Some(root) => self.site.release_variables.add_to(variables, root).map_err(unusable)?,
-            None => variables.clone(),
-        };
-        if let Some(login) = login {
-            add_login_defaults(login, &mut environment);
-        }
-        environment.insert("DEPLOYINATOR_RELEASE".into(), release.id.to_string());
-        Ok(environment)
-    }
 }
 
-/// The command that the release defines, or else its script.
-fn defined_or(root: &Path, command: Option<&[String]>, script: &str) -> (PathBuf, Vec<String>) {
-    match command {
-        Some([program, arguments @ ..]) => (checks::defined_program(root, program), arguments.to_vec()),
-        _ => (root.join(script), Vec::new()),
-    }
+/// The program and its arguments.
+fn command(service: &ResolvedService, purpose: Purpose<'_>) -> Result<(PathBuf, Vec<String>), Fault> {
+    let argv = match purpose {
+        Purpose::Serve => service.argv(Program::Serve),
+        Purpose::Task(step) => match step.task {
+            Task::Migrate => service.argv(Program::Migrate),
+            Task::Contract => service.argv(Program::Contract),
+            Task::BackupForMigrate | Task::BackupForContract => {
+                Ok(service.programs.before_migrate.clone().unwrap_or_default())
+            }
+        },
+        Purpose::Command(program, arguments) => {
+            service.argv(Program::Other(&[&[program.to_owned()], arguments].concat()))
+        }
+    };
+    let argv = argv.map_err(|error| Fault::new(FaultKind::Permanent, "prepare the container", error))?;
+    let mut words = argv.into_iter();
+    Ok((words.next().unwrap_or_default().into(), words.collect()))
 }
 
 fn add_task_variables(

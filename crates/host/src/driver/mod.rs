@@ -2,6 +2,7 @@
 //!
 //! Each effect runs in its own task, except for a ledger write, which completes before any later effect begins.
 
+mod assets;
 mod convert;
 mod definitions;
 mod effects;

@@ -17,13 +17,17 @@ use supervisor::cgroup::{CgroupError, Delegation};
 use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
 
-use super::{definitions::Definitions, preverify::PreVerification, staging_progress::StagingProgress};
+use super::{
+    assets::SpareStagings, definitions::Definitions, preverify::PreVerification,
+    staging_progress::StagingProgress,
+};
 use crate::{
     checks::{Directories, Listener},
     environment::ReleaseVariables,
     instances::{LastChecks, Selection},
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
+    resolved::Resolver,
     secrets::{Secrets, store::Store},
 };
 
@@ -69,6 +73,17 @@ pub struct World {
 }
 
 impl World {
+    pub(crate) fn resolver(&self) -> Resolver {
+        Resolver {
+            service: self.definitions.service.clone(),
+            host_keys: self.definitions.host_keys.clone(),
+            programs: self.programs.clone(),
+            variables: self.environment.clone(),
+            release_variables: self.site.release_variables.clone(),
+            directories: self.site.directories.clone(),
+        }
+    }
+
     /// Reads the service's secret values, and returns all that are known.
     pub(super) fn mask(&self) -> Arc<Mask> {
         self.masks.with(&self.secret_store().map(|store| store.files()).unwrap_or_default());
@@ -109,6 +124,9 @@ pub struct Site {
     pub(super) foreign: Mutex<ForeignListeners>,
     /// Held while the prestart checks run. A hung check outlives its timeout, and a second one would only hang too.
     pub(super) check_running: Arc<tokio::sync::Mutex<()>>,
+    /// Held while assets are shared, for the same reason.
+    pub(super) sharing_assets: Arc<tokio::sync::Mutex<()>>,
+    pub(super) spare_stagings: Mutex<SpareStagings>,
 }
 
 /// Other programs on the service's ports.
@@ -138,6 +156,8 @@ impl Site {
             keepers: None,
             foreign: Mutex::default(),
             check_running: Arc::default(),
+            sharing_assets: Arc::default(),
+            spare_stagings: Mutex::default(),
         }
     }
 

@@ -1,10 +1,20 @@
 //! Gives each service a range of user and group ids that nothing else on the host uses.
+//!
+//! Services that share a persistent folder unpack that release with the range of one of them. Their other releases keep
+//! their ids, so a rollback needs no new files.
 
-use std::{fs, io, ops::Range, path::Path};
+use std::{
+    fs, io,
+    ops::Range,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::Path,
+};
 
+use model::{ReleaseId, ServiceName};
 use ports::supervisor::Container;
 
-use super::{IMAGES, Images};
+use super::{IMAGES, Images, RELEASES};
+use crate::sharing::Sharing;
 
 const FILE: &str = "first-id";
 /// Above the default ranges of `useradd`, systemd-nspawn and SSSD, and below 2^31, which some programs read as negative.
@@ -17,11 +27,47 @@ impl Images {
         read(&self.dir()).map(|first| first..first + Container::IDS)
     }
 
+    /// The range that contains `id`, whichever service it belongs to.
+    pub(crate) fn range_with(&self, id: u32) -> Option<Range<u32>> {
+        let services = fs::read_dir(self.state.join(IMAGES)).ok()?.flatten();
+        let firsts = services.filter_map(|entry| read(&entry.path()));
+        firsts.map(|first| first..first + Container::IDS).find(|ids| ids.contains(&id))
+    }
+
+    /// The ids with which a release is unpacked.
+    pub(super) fn ids_of(&self, release: &ReleaseId) -> Option<Range<u32>> {
+        self.range_with(self.root(release).metadata().ok()?.uid())
+    }
+
+    /// The service's own ids, and those of its unpacked releases.
+    pub(crate) fn all_ids(&self) -> Vec<Range<u32>> {
+        let roots = fs::read_dir(self.dir().join(RELEASES)).into_iter().flatten().flatten();
+        let used = roots.filter_map(|root| self.range_with(root.metadata().ok()?.uid()));
+        let mut all: Vec<_> = used.chain(self.ids()).collect();
+        all.sort_by_key(|ids| ids.start);
+        all.dedup();
+        all
+    }
+
+    /// The first id for a release that the services `pushed` get. A shared folder keeps its owners if possible.
+    pub(super) fn choose_ids(&self, release: &ReleaseId, pushed: &[ServiceName]) -> io::Result<u32> {
+        let own = self.allocate_ids()?;
+        let sharing = Sharing::staged(&self.state, release, pushed)?;
+        let group = sharing.group(&self.service);
+        let unpacked = group.iter().find_map(|name| Self::of(&self.state, name).ids_of(release));
+        let mut owners = group.iter().flat_map(|name| sharing.owners(&self.state, name));
+        match unpacked.or_else(|| owners.find_map(|owner| self.range_with(owner))) {
+            Some(ids) => Ok(ids.start),
+            None => group.first().map_or(Ok(own), |name| Self::of(&self.state, name).allocate_ids()),
+        }
+    }
+
     /// The first id. It depends on the service's name, so it is usually the same on every host.
-    pub(super) fn allocate_ids(&self) -> io::Result<u32> {
+    fn allocate_ids(&self) -> io::Result<u32> {
         if let Some(ids) = self.ids() {
             return Ok(ids.start);
         }
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(self.dir())?;
         let others = fs::read_dir(self.state.join(IMAGES))?.flatten().filter_map(|entry| read(&entry.path()));
         let files = ["/etc/passwd", "/etc/group", "/etc/subuid", "/etc/subgid"].map(fs::read_to_string);
         let taken = others.map(|first| span(first.into(), Container::IDS.into()));

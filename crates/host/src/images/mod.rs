@@ -5,9 +5,9 @@
 //! - `first-id`: the start of its range of user and group ids
 //! - `layers/HASH/OFFSET`: the regular files of a layer, named by their position in it
 //! - `releases/ID/`: a release's root file system, made of hard links to those files
+//! - `roots/`: the changes of each running container that has the key `container`
 //!
-//! Containers get the root read-only, so hard links are safe. An overlay mount would need a kernel feature, and a mount
-//! that outlives its container.
+//! Containers get the root read-only, or as the lower layer of an overlay, so hard links are safe.
 
 mod ids;
 mod runtime;
@@ -15,29 +15,44 @@ mod unpack;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     path::{Path, PathBuf},
 };
 
-use config::{Definition, Programs};
+use config::Definition;
 use model::{ReleaseId, ServiceName};
 use ociimage::{Config, Directory, Platform, User};
 use ports::{
     fault::Chain,
-    supervisor::{Account, Container, KillMode, Mount, StopSignal},
+    supervisor::{Account, Container, KillMode, StopSignal},
 };
 
 pub use self::runtime::runtime;
 pub(crate) use self::unpack::collect;
-use crate::writable::Folders;
+use crate::{resolved::ResolvedService, writable::Folders};
 
 const IMAGES: &str = "images";
 const LAYERS: &str = "layers";
 const RELEASES: &str = "releases";
+const ROOTS: &str = "roots";
 
 /// This host's platform, such as `linux/amd64`.
 #[must_use]
 pub fn platform() -> String {
     Platform::own().to_string()
+}
+
+/// Deletes the files that ended containers have left, as after a power cut. The next collection retries a failure. Blocks.
+pub fn remove_unused_roots(state: &Path) {
+    let services = fs::read_dir(state.join(IMAGES)).into_iter().flatten().flatten();
+    // A draft has an image's own files, which may be links.
+    let services =
+        services.filter(|entry| entry.file_name().to_string_lossy().parse::<ServiceName>().is_ok());
+    for roots in services.map(|service| service.path().join(ROOTS)).filter(|roots| roots.is_dir()) {
+        if let Err(error) = supervisor::container::remove_unused_roots(&roots) {
+            tracing::warn!(%error, folder = %roots.display(), "cannot remove the files of ended containers");
+        }
+    }
 }
 
 /// One service's images on this host.
@@ -74,12 +89,12 @@ impl Images {
                 self.dir().display()
             )
         };
-        let first_id = self.ids().ok_or_else(lost)?.start;
+        let first_id = self.ids_of(release).or_else(|| self.ids()).ok_or_else(lost)?.start;
         Ok(Image { images: self.clone(), release: release.clone(), config, root, first_id, user })
     }
 }
 
-fn staged(state: &Path, release: impl AsRef<Path>) -> PathBuf {
+pub(crate) fn staged(state: &Path, release: impl AsRef<Path>) -> PathBuf {
     state.join(RELEASES).join(release)
 }
 
@@ -107,20 +122,29 @@ impl Image {
             state: &self.images.state,
             service: &self.images.service,
             account: Some(&self.account()),
-            working_directory: Some(&self.config.working_directory),
+            image: Some(self),
         })
     }
 
-    /// The mounts of the service's writable folders.
-    pub(crate) fn folder_mounts(&self, definition: &Definition) -> Result<Vec<Mount>, String> {
-        self.folders(|folders| folders.image_mounts(self, definition)).map_err(|error| error.to_string())
-    }
-
-    /// The container with these mounts. Of two with the same target, the later one counts.
-    pub(crate) fn container(&self, mut mounts: Vec<Mount>) -> Result<Container, String> {
+    /// The service's container. A mount of the host's replaces a writable folder with the same target.
+    pub(crate) fn container(&self, service: &ResolvedService) -> Result<Container, String> {
+        let folders = self.folders(|folders| folders.image_mounts(self, &service.definition));
+        let mut mounts = folders.map_err(|error| error.to_string())?;
+        let assets = self.folders(|folders| folders.assets_mount(self, &service.definition));
+        mounts.extend(assets.map_err(|error| error.to_string())?);
+        mounts.extend_from_slice(&service.programs.mounts);
         mounts.sort_by(|one, other| one.target.cmp(&other.target));
-        let (User { uid, gid, groups }, root) = (self.user.clone(), self.root.clone());
-        Ok(Container { runtime: runtime()?, root, first_id: self.first_id, uid, gid, groups, mounts })
+        let User { uid, gid, groups } = self.user.clone();
+        Ok(Container {
+            runtime: runtime()?,
+            root: self.root.clone(),
+            first_id: self.first_id,
+            uid,
+            gid,
+            groups,
+            mounts,
+            scratch: service.definition.container.then(|| self.images.dir().join(ROOTS)),
+        })
     }
 
     /// The image's variables, except those that only the keeper may set.
@@ -129,12 +153,6 @@ impl Image {
         variables.retain(|name, _| name == "PORT" || !model::secrets::is_reserved(name));
         variables.entry("PATH".into()).or_insert_with(|| ociimage::DEFAULT_PATH.into());
         variables
-    }
-
-    /// The program and arguments of the service itself.
-    pub(crate) fn serve_argv(&self, programs: &Programs, definition: &Definition) -> Vec<String> {
-        let command = programs.command.as_deref().or(definition.command.as_deref());
-        self.config.argv(definition.entrypoint.as_deref(), command)
     }
 
     /// Adds the image's way to stop to the definition. As with Docker, only the main process gets the signal.

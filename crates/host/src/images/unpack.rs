@@ -13,12 +13,12 @@ use std::{
 };
 
 use atomicfile::remove_tree;
-use model::ReleaseId;
+use model::{ReleaseId, ServiceName};
 use ociimage::{Config, Content, Kind, MAX_ID, Metadata, Tree};
 use ports::{Fault, FaultKind};
 use rustix::fs::{self as at, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid};
 
-use super::{IMAGES, Images, LAYERS, RELEASES, staged};
+use super::{IMAGES, Images, LAYERS, RELEASES, ROOTS, staged};
 
 /// Holds what is being written or removed. No service's name starts with a dot.
 const DRAFT: &str = ".draft";
@@ -30,8 +30,13 @@ const ROOT: Metadata = Metadata { mode: 0o755, uid: 0, gid: 0, mtime_secs: 0 };
 static LOCK: Mutex<()> = Mutex::new(());
 
 impl Images {
-    /// Unpacks a verified release, unless that was done. Blocks.
-    pub(crate) fn unpack(&self, release: &ReleaseId, store: &dirstore::Store) -> Result<(), Fault> {
+    /// Unpacks a verified release, unless that was done. `pushed` are all services that get it on this host. Blocks.
+    pub(crate) fn unpack(
+        &self,
+        release: &ReleaseId,
+        pushed: &[ServiceName],
+        store: &dirstore::Store,
+    ) -> Result<(), Fault> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         if self.root(release).exists() {
             return Ok(());
@@ -50,26 +55,37 @@ impl Images {
         // The client has checked this, unless the release was made by hand.
         let checked = manifest::check_image(&source, &config, &tree);
         checked.map_err(|why| Fault::new(FaultKind::Permanent, attempted(), why))?;
+        let first_id = self
+            .choose_ids(release, pushed)
+            .map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))?;
         let layers = config.layers.iter().enumerate().map(|(index, layer)| (layer.as_str(), index));
-        let missing: BTreeMap<_, _> = layers.filter(|(layer, _)| !self.layer(layer).exists()).collect();
+        let missing: BTreeMap<_, _> =
+            layers.filter(|(layer, _)| !self.layer(layer, first_id).exists()).collect();
         let files = || missing.values().flat_map(|index| tree.files_of(*index));
         let folders = tree.entries().filter(|(_, entry)| entry.kind == Kind::Directory).count();
         store.make_room(files().count() + folders, files().map(|(content, _)| content.bytes).sum())?;
         let draft = self.state.join(IMAGES).join(DRAFT);
-        let written = self.write(release, (&tree, &config), &missing, &draft);
+        let written = self.write(release, first_id, (&tree, &config), &missing, &draft);
         // A failure to clean up is retried before the next write.
         let _ = remove_tree(&draft);
         written.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))
     }
 
-    fn layer(&self, layer: &str) -> PathBuf {
-        self.dir().join(LAYERS).join(layer)
+    /// A copy with another service's ids has the first of them as its extension.
+    fn layer(&self, layer: &str, first_id: u32) -> PathBuf {
+        let path = self.dir().join(LAYERS).join(layer);
+        if self.ids().is_some_and(|own| own.start == first_id) {
+            path
+        } else {
+            path.with_extension(first_id.to_string())
+        }
     }
 
     /// Writes the `missing` layers and the root into `draft`, flushes them, and moves them into place.
     fn write(
         &self,
         release: &ReleaseId,
+        first_id: u32,
         (tree, config): (&Tree, &Config),
         missing: &BTreeMap<&str, usize>,
         draft: &Path,
@@ -79,7 +95,7 @@ impl Images {
         for folder in [draft, &self.dir().join(LAYERS), &self.dir().join(RELEASES)] {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         }
-        let writer = Writer { first_id: self.allocate_ids()? };
+        let writer = Writer { first_id };
         for (layer, index) in missing {
             let archive =
                 File::open(staged(&self.state, release.as_str()).join(ociimage::layer_path(layer)))?;
@@ -87,12 +103,12 @@ impl Images {
         }
         let open = |layer: &String| match missing.contains_key(layer.as_str()) {
             true => File::open(draft.join(layer)),
-            false => File::open(self.layer(layer)),
+            false => File::open(self.layer(layer, first_id)),
         };
         let layers = config.layers.iter().map(open).collect::<io::Result<Vec<_>>>()?;
         writer.root(tree, &layers, &draft.join(release.as_str()))?;
         at::syncfs(File::open(draft)?)?;
-        missing.keys().try_for_each(|layer| fs::rename(draft.join(layer), self.layer(layer)))?;
+        missing.keys().try_for_each(|layer| fs::rename(draft.join(layer), self.layer(layer, first_id)))?;
         fs::rename(draft.join(release.as_str()), self.root(release))?;
         atomicfile::sync_parent(&self.root(release))
     }
@@ -191,7 +207,9 @@ pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()
                     .extend(Config::read(&source).unwrap_or_default().layers.into_iter().map(OsString::from)),
             }
         }
-        let mut unused = names(&dir.join(LAYERS))?.into_iter().filter(|layer| !needed.contains(layer));
+        let mut unused = names(&dir.join(LAYERS))?
+            .into_iter()
+            .filter(|layer| !needed.contains(Path::new(layer).file_stem().unwrap_or_default()));
         unused.try_for_each(|layer| discard(&dir.join(LAYERS).join(layer), &draft))?;
     }
     Ok(())
@@ -203,7 +221,7 @@ impl Images {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let draft = self.state.join(IMAGES).join(DRAFT);
         remove_tree(&draft)?;
-        let folders = [RELEASES, LAYERS].map(|name| self.dir().join(name));
+        let folders = [RELEASES, LAYERS, ROOTS].map(|name| self.dir().join(name));
         folders.iter().filter(|folder| folder.exists()).try_for_each(|folder| discard(folder, &draft))
     }
 }

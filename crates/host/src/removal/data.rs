@@ -71,7 +71,10 @@ fn used_paths(settings: &Settings) -> Vec<(String, PathBuf)> {
     let mut starts = Vec::new();
     for name in settings.services.keys().map(ToString::to_string).chain(running.map(|(name, _)| name)) {
         let folder = data.join(&name);
-        starts.extend(entries(&folder).into_iter().chain([folder]).map(|path| (name.clone(), path)));
+        let shared = entries(&folder.join(data::SHARED));
+        starts.extend(
+            entries(&folder).into_iter().chain(shared).chain([folder]).map(|path| (name.clone(), path)),
+        );
     }
     for (name, service) in &settings.services {
         starts.extend(service.programs.mounts.iter().map(|mount| (name.to_string(), mount.source.clone())));

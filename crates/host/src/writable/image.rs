@@ -13,10 +13,12 @@ use config::Definition;
 use ociimage::{Directory, Files as _};
 use ports::supervisor::Mount;
 
-use super::{Folders, LOCK, at, create_below, create_folder, mirror_of, replace_with_folder};
-use crate::{data::flat_name, images::Image};
+use super::{
+    Folders, LOCK, assets, at, copy_file, create_below, create_folder, mirror_of, replace_with_folder,
+};
+use crate::{data::flat_name, images::Image, sharing::Sharing};
 
-/// Every image can write there. It is on the disk, and shared with command probes, like a host's.
+/// An image with a read-only root can write there. It is on the disk, and shared with command probes, like a host's.
 const TEMPORARY: &str = "/tmp";
 
 impl Folders<'_> {
@@ -33,6 +35,13 @@ impl Folders<'_> {
             .iter()
             .map(|it| Ok(mount(self.locate(definition, it), target_of(image, it)?)));
         writable.chain(persistent).collect()
+    }
+
+    /// A copy of the image's assets, which can get more files while the container runs. An overlay's lower layer cannot.
+    pub(crate) fn assets_mount(&self, image: &Image, definition: &Definition) -> io::Result<Option<Mount>> {
+        let Some(folder) = &definition.assets else { return Ok(None) };
+        let source = mirror_of(self.state, self.service, &image.release).join(assets::FOLDER);
+        Ok(Some(Mount { source, target: target_of(image, folder)?, is_writable: false }))
     }
 
     /// Creates the missing folders, with the image's content, as Docker does for a volume. Persistent ones wait for the
@@ -52,9 +61,23 @@ impl Folders<'_> {
         if !mirror.exists() {
             create_folder(&mirror, 0o700).map_err(at(&mirror))?;
         }
-        let inner = writable_targets(image, definition)?;
+        if let Some(mount) = self.assets_mount(image, definition)?.filter(|mount| !mount.source.exists()) {
+            replace_with_folder(&mount.source, |draft| {
+                let own = image.root.join(mount.target.strip_prefix("/").unwrap_or(&mount.target));
+                FolderCopy::default().content(&own, draft)?;
+                fs::set_permissions(draft, Permissions::from_mode(0o755))?;
+                Ok(rustix::fs::syncfs(File::open(draft)?)?)
+            })?;
+        }
         if starts {
             self.link_aliases(definition);
+            if definition.container {
+                Sharing::staged(self.state, &image.release, &[])?.link(
+                    self.state,
+                    self.service,
+                    &image.release,
+                )?;
+            }
         }
         for Mount { mut source, target, .. } in self.image_mounts(image, definition)? {
             let is_writable = source.starts_with(&mirror);
@@ -66,10 +89,11 @@ impl Folders<'_> {
             }
             if (is_writable || starts) && source.symlink_metadata().is_err() {
                 Self::create_parents(&source)?;
-                // Only root can enter the mirror, but other accounts could reach a persistent folder.
-                let mask = if source.starts_with(&mirror) { 0o1777 } else { 0o770 };
+                // Only root can enter the mirror.
+                let is_hidden = if is_writable { source.starts_with(&mirror) } else { self.close_parent()? };
+                let mask = if is_hidden { 0o3777 } else { 0o770 };
                 replace_with_folder(&source, |draft| {
-                    self.fill_from_image(draft, (image, &target), &inner, mask)
+                    self.fill_from_image(draft, (image, &target), definition, mask)
                 })?;
                 atomicfile::sync_parent(&source)?;
             }
@@ -77,19 +101,18 @@ impl Folders<'_> {
         Ok(())
     }
 
-    /// `inner` are the writable folders, some of which may be inside `target`.
     fn fill_from_image(
         &self,
         draft: &Path,
         (image, target): (&Image, &Path),
-        inner: &[PathBuf],
+        definition: &Definition,
         mask: u32,
     ) -> io::Result<()> {
         let own = image.root.join(target.strip_prefix("/").unwrap_or(target));
         let found = own.symlink_metadata().ok().filter(fs::Metadata::is_dir);
         let mut copy = FolderCopy::default();
         found.iter().try_for_each(|_| copy.content(&own, draft))?;
-        inner
+        writable_targets(image, definition)?
             .iter()
             .filter_map(|it| it.strip_prefix(target).ok())
             .try_for_each(|it| create_below(draft, it))?;
@@ -97,7 +120,9 @@ impl Folders<'_> {
         let mode = if target == Path::new(TEMPORARY) { 0o1777 } else { mode };
         fs::set_permissions(draft, Permissions::from_mode(mode & mask))?;
         // A program that starts as root may change to the user that the image gave the folder to.
-        match found.filter(|_| self.uid() == image.first_id) {
+        match found
+            .filter(|found| self.uid() == image.first_id || (definition.container && self.can_write(found)))
+        {
             Some(found) => adopt_new(draft, (found.uid(), found.gid()))?,
             None => self.hand_over(draft)?,
         }
@@ -114,6 +139,10 @@ fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
 }
 
 fn writable_targets(image: &Image, definition: &Definition) -> io::Result<Vec<PathBuf>> {
+    // The whole root is writable then, and a mount would outlive the start.
+    if definition.container {
+        return Ok(Vec::new());
+    }
     let folders = definition.writable.iter().map(PathBuf::as_path).chain([Path::new(TEMPORARY)]);
     let mut targets = folders.map(|folder| target_of(image, folder)).collect::<io::Result<Vec<_>>>()?;
     targets.sort();
@@ -143,18 +172,12 @@ impl FolderCopy {
             let entry = entry?;
             let (found, copy) = (entry.metadata()?, to.join(entry.file_name()));
             if found.is_dir() {
-                create_folder(&copy, found.mode() & 0o1777)?;
+                create_folder(&copy, found.mode() & 0o3777)?;
                 self.content(&entry.path(), &copy)?;
             } else if let Some(first) = self.files.get(&found.ino()) {
                 fs::hard_link(first, &copy)?;
             } else if found.is_file() {
-                let disk = rustix::fs::statvfs(to)?;
-                let needed = found.len() + dirstore::Limits::default().reserve_bytes;
-                if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
-                    return Err(io::ErrorKind::StorageFull.into());
-                }
-                fs::copy(entry.path(), &copy)?;
-                File::open(&copy)?.set_modified(found.modified()?)?;
+                copy_file(&entry.path(), &found, &copy)?;
                 self.files.insert(found.ino(), copy.clone());
             } else if found.is_symlink() {
                 symlink(fs::read_link(entry.path())?, &copy)?;

@@ -1,23 +1,28 @@
 //! Decides who may use a persistent folder, and moves it to a new user when a release changes that.
 //!
-//! The ids of an image belong to one service, so the agent can give its folders to them, and take them back. Any other
+//! The ids of an image belong to one application, so the agent can give its folders to them, and take them back. Any other
 //! change of account is left to the operator.
 
 use std::{
-    fs, io,
+    fs::{self, Metadata},
+    io,
+    ops::Range,
     os::{fd::OwnedFd, unix::fs::MetadataExt as _},
     path::{Path, PathBuf},
     sync::PoisonError,
 };
 
 use config::Definition;
-use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, chownat, fstat, openat};
+use rustix::fs::{AtFlags, Dev, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
 
-use super::{Folders, LOCK, at};
-use crate::{data, images::Images};
+use super::{Folders, LOCK, at, parent};
+use crate::{data, sharing::Sharing};
 
 /// Deeper entries keep their owner.
 const MAX_DEPTH: usize = 256;
+
+/// A user id and a group id.
+type Owner = (u32, u32);
 
 impl Folders<'_> {
     /// Why the service cannot get one of its persistent folders.
@@ -25,10 +30,10 @@ impl Folders<'_> {
         let user = &self.account.filter(|account| account.uid != 0)?.user;
         let (path, _) = self.of_others(definition).find(|(path, owner)| !self.may_take(path, *owner))?;
         let path = path.display();
-        Some(match self.is_image_id(self.uid()) {
+        Some(match self.image.is_some() {
             true => format!(
-                "the persistent folder {path} is a link to that of another service, and an image cannot share one; \
-                 replace the link with a folder, or grant a shared one with the host's mounts"
+                "the persistent folder {path} is a link to that of another service, and an image cannot share one \
+                 without container = {{}}; set that for both services and push them together, or replace the link with a folder"
             ),
             false => format!(
                 "the persistent folder {path} belongs to another account; give it to {user}: chown -R {user}: {path}/"
@@ -45,63 +50,105 @@ impl Folders<'_> {
     pub(crate) fn take_over(&self, definition: &Definition) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let gid = self.account.map_or_else(|| rustix::process::getegid().as_raw(), |account| account.gid);
-        for (path, _) in self.of_others(definition).filter(|(path, owner)| self.may_take(path, *owner)) {
+        for (path, owner) in self.of_others(definition).filter(|(path, owner)| self.may_take(path, *owner)) {
             let change = || {
                 let folder = rustix::fs::open(&path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
-                change_owner(&folder, &fstat(&folder)?, (self.uid(), gid), MAX_DEPTH)
+                let device = fstat(&folder)?.st_dev;
+                if let Some((old, image)) = self.other_range(owner).zip(self.image) {
+                    let shift = |id| if old.contains(&id) { id - old.start + image.first_id } else { id };
+                    change_owners(&folder, device, &|(uid, gid)| (shift(uid), shift(gid)), MAX_DEPTH)?;
+                }
+                let top = path.metadata()?;
+                if self.may_use(&path, &top, definition) {
+                    return Ok(());
+                }
+                let replace = |old: Owner| if old.0 == top.uid() { (self.uid(), gid) } else { old };
+                change_owners(&folder, device, &replace, MAX_DEPTH)
             };
             change().map_err(at(&path))?;
         }
         Ok(())
     }
 
-    /// The persistent folders that belong to another user, who has not opened them to others.
+    /// The persistent folders that this account cannot use as they are, with their owners.
     fn of_others(&self, definition: &Definition) -> impl Iterator<Item = (PathBuf, u32)> {
-        definition.persistent.iter().filter_map(|folder| {
-            let path = self.locate(definition, folder);
+        // The links to shared folders do not exist before the first start.
+        let image = self.image.filter(|_| definition.container);
+        let sharing =
+            image.and_then(|image| Sharing::staged(self.state, &image.release, &[]).ok()).unwrap_or_default();
+        definition.persistent.iter().filter_map(move |folder| {
+            let shared = sharing.locate(self.state, self.service, folder).ok().flatten();
+            let path = shared.unwrap_or_else(|| self.locate(definition, folder));
             let found = fs::metadata(&path).ok()?;
-            // An image is in none of the host's groups.
-            let involves_image = self.is_image_id(found.uid()) || self.is_image_id(self.uid());
-            let is_open = found.mode() & (if involves_image { 0o002 } else { 0o022 }) != 0;
-            (!self.may_own(found.uid()) && !is_open).then_some((path, found.uid()))
+            (!self.may_use(&path, &found, definition)).then_some((path, found.uid()))
         })
     }
 
-    /// The root user of an image can use the folders of all its users.
-    fn may_own(&self, owner: u32) -> bool {
-        let ids = Images::of(self.state, self.service).ids();
-        owner == self.uid() || ids.is_some_and(|ids| ids.start == self.uid() && ids.contains(&owner))
+    fn may_use(&self, path: &Path, found: &Metadata, definition: &Definition) -> bool {
+        let ids = self.images().range_with(found.uid());
+        if found.uid() == self.uid() {
+            return true;
+        }
+        if ids.is_none() && self.image.is_none() {
+            return found.mode() & 0o022 != 0;
+        }
+        // An image is in none of the host's groups. Behind a closed parent, the mode is the image's and not an operator's.
+        let is_opened = found.mode() & 0o002 != 0 && !parent::hides(path);
+        let own = self.image.filter(|image| ids.is_some_and(|ids| ids.start == image.first_id));
+        // The root user of an image can use the folders of all its users.
+        is_opened
+            || own.is_some_and(|image| {
+                self.uid() == image.first_id || (definition.container && self.can_write(found))
+            })
+    }
+
+    pub(super) fn can_write(&self, folder: &Metadata) -> bool {
+        let is_in_group = self.account.is_some_and(|account| account.gid == folder.gid());
+        folder.uid() == self.uid() || folder.mode() & (if is_in_group { 0o020 } else { 0o002 }) != 0
     }
 
     fn may_take(&self, path: &Path, owner: u32) -> bool {
-        let is_shared =
-            fs::read_link(path).is_ok_and(|target| target.starts_with(self.state.join(data::FOLDER)));
-        !is_shared && (self.is_image_id(owner) || self.is_image_id(self.uid()))
+        if data::link_to_other_service(self.state, path).is_some() {
+            // A rollback from an image whose services shared the folder too.
+            return self.image.is_none() && self.images().all_ids().iter().any(|ids| ids.contains(&owner));
+        }
+        self.image.is_some() || (self.images().ids().is_some() && self.images().range_with(owner).is_some())
     }
 
-    fn is_image_id(&self, id: u32) -> bool {
-        Images::of(self.state, self.service).ids().is_some_and(|ids| ids.contains(&id))
+    /// The range of `owner`, if it is an image's but not this one's. A service's range changes when it starts or stops sharing.
+    fn other_range(&self, owner: u32) -> Option<Range<u32>> {
+        self.images().range_with(owner).filter(|ids| !ids.contains(&self.uid()))
     }
 }
 
-/// Gives `to` the entries that have the owner of `top`, on its file system. The old user may still be changing them, so
-/// each is opened once, without following a link. A folder changes last, so an interrupted run is repeated.
-fn change_owner(entry: &OwnedFd, top: &Stat, to: (u32, u32), depth: usize) -> io::Result<()> {
+/// Maps the owners of a tree's entries on `device`. The old user may still be changing them, so each is opened once,
+/// without following a link. A folder changes last, so an interrupted run is repeated.
+fn change_owners(
+    entry: &OwnedFd,
+    device: Dev,
+    map: &impl Fn(Owner) -> Owner,
+    depth: usize,
+) -> io::Result<()> {
     let found = fstat(entry)?;
-    if found.st_dev != top.st_dev {
+    if found.st_dev != device {
         return Ok(());
     }
-    if FileType::from_raw_mode(found.st_mode) == FileType::Directory && 0 < depth {
+    if FileType::from_raw_mode(found.st_mode) == FileType::Directory && depth > 0 {
         for child in Dir::new(openat(entry, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?)? {
             let child = child?;
             if ![c".", c".."].contains(&child.file_name()) {
                 let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                change_owner(&openat(entry, child.file_name(), flags, Mode::empty())?, top, to, depth - 1)?;
+                match openat(entry, child.file_name(), flags, Mode::empty()) {
+                    // A service that shares the folder has just deleted it.
+                    Err(rustix::io::Errno::NOENT) => (),
+                    opened => change_owners(&opened?, device, map, depth - 1)?,
+                }
             }
         }
     }
-    if found.st_uid == top.st_uid {
-        chownat(entry, "", Some(Uid::from_raw(to.0)), Some(Gid::from_raw(to.1)), AtFlags::EMPTY_PATH)?;
+    let (uid, gid) = map((found.st_uid, found.st_gid));
+    if uid != found.st_uid || gid != found.st_gid {
+        chownat(entry, "", Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::EMPTY_PATH)?;
     }
     Ok(())
 }

@@ -45,7 +45,7 @@ impl Site {
     fn mirror(&self, service: &str, release: &Release) -> io::Result<PathBuf> {
         let service = &service.parse().unwrap();
         let definition = Definition::of(release, service, &BTreeSet::new()).unwrap();
-        let folders = Folders { state: self.dir.path(), service, account: None, working_directory: None };
+        let folders = Folders { state: self.dir.path(), service, account: None, image: None };
         folders.mirror(release, &self.root(release.id.as_str()), &definition)
     }
 }

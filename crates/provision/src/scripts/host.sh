@@ -209,7 +209,10 @@ while read -r request argument; do
         import-sites) import_sites ;;
         remove-import) remove_import ;;
         reload-caddy) reload_caddy "$argument" ;;
-        caddy-reloaded) rm -f "$pending.caddy" ;;
+        check-caddy) check_caddy ;;
+        end-caddy-reload) end_caddy_reload ;;
+        read-access-log) read_access_log $argument ;;
+        caddy-reloaded) remove_unused_logs && rm -f "$pending.caddy" ;;
         uninstall-caddy) uninstall_caddy ;;
         await-certificate) await_certificate $argument ;;
         await-service) await_service "$argument" ;;

@@ -1,6 +1,10 @@
 //! Configures Caddy on the front hosts, and verifies their sites.
 
 mod caddyfile;
+mod challenges;
+mod departure;
+mod features;
+mod issuance;
 pub(super) mod ports;
 pub(super) mod preflight;
 mod request;
@@ -15,21 +19,21 @@ use api::{Exit, Failure, v1::Availability};
 use atomicfile::PUBLIC;
 use config::CheckBalancer;
 use model::HostId;
-use serde_json::Value;
 
-pub(super) use self::request::SiteRequest;
+pub use self::departure::check_departure;
+use self::issuance::Issuance;
+pub(super) use self::{challenges::Peer, request::SiteRequest};
 use crate::{
-    Report, Request, Session,
-    caddy::{CADDYFILE, DROP_IN, OWN_CADDYFILE, OWN_DROP_IN, SITES_DIR, Site},
-    edits::apply_or_restore,
+    Request, Session,
+    caddy::{CADDYFILE, DROP_IN, OWN_CADDYFILE, OWN_DROP_IN, SITES_DIR, Site, reload},
     facts::Host,
     join,
-    options::{Destination, Domain},
+    options::Destination,
     packages,
-    request::Action,
 };
 
-pub(super) const CADDY_PORTS: [u16; 2] = [80, 443];
+pub(super) const HTTP_PORT: u16 = 80;
+pub(super) const CADDY_PORTS: [u16; 2] = [HTTP_PORT, 443];
 const DEFAULT_PAGE: &str = include_str!("https/maintenance.html");
 
 /// A host that runs Caddy, with its sites after this run.
@@ -44,10 +48,12 @@ pub(super) struct Front {
 pub(super) struct FrontSite {
     pub(super) site: Site,
     pub(super) backends: Vec<Backend>,
+    pub(super) peers: Vec<Peer>,
     /// The maintenance page. `None` means the default one.
     pub(super) page: Option<String>,
     pub(super) acme_root: Option<String>,
-    /// `--domain` names this site and this host.
+    pub(super) directives: Option<String>,
+    /// `--domain` or `--front` names this site and this host.
     pub(super) is_requested: bool,
     pub(super) is_new: bool,
 }
@@ -71,6 +77,10 @@ impl Front {
         self.sites.iter().any(|site| site.is_requested)
     }
 
+    pub(super) fn gains(&self, site: &FrontSite) -> bool {
+        self.host.facts.caddy.site(&site.site.service).is_none()
+    }
+
     /// The packages that it lacks.
     pub(super) fn packages(&self) -> Vec<&'static str> {
         let caddy = &self.host.facts.caddy;
@@ -83,11 +93,16 @@ impl Front {
         let mut files = self.host.facts.caddy.other_files();
         for planned in &self.sites {
             let FrontSite { site, page, acme_root, .. } = planned;
-            files.insert(site.site_file(), caddyfile::site(planned, is_recent));
+            files.insert(site.site_file(), caddyfile::site(planned, is_recent) + &challenges::block(planned));
             files.insert(site.page_file(), page.clone().unwrap_or_else(|| DEFAULT_PAGE.to_owned()));
             files.extend(acme_root.clone().map(|root| (site.root_file(), root)));
+            files.extend(planned.directives.clone().map(|text| (site.directives_file(), text)));
         }
         files
+    }
+
+    pub(super) fn will_reload(&self) -> bool {
+        self.needs_reload(&self.files(self.host.facts.caddy.is_recent()))
     }
 
     /// Whether Caddy must load its configuration again, or be started. It reads a maintenance page at each request.
@@ -102,36 +117,30 @@ impl Front {
 
 /// Installs Caddy if necessary, and gives it the sites. If it rejects them, it gets its old files back.
 pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
-    let (host, name) = (&front.host, front.host.name());
-    let before = &host.facts.caddy;
+    let name = front.host.name();
     if front.sites.is_empty() {
         session.progress(&format!("{name}: removing the site from Caddy"));
-        session.run(&host.ssh, "remove the site", &before.remove_sites())?;
-        return Ok(());
+        return reload::remove_sites(session, &front.host);
     }
     let installed = install(session, front)?;
-    let caddy = installed.as_ref().map_or(before, |host| &host.facts.caddy);
+    let host = installed.as_ref().unwrap_or(&front.host);
+    let caddy = &host.facts.caddy;
+    if caddy.needs_drop_in() {
+        session.progress(&format!("{name}: making Caddy restart after a crash"));
+        let write =
+            Request::Write { path: DROP_IN.to_owned(), mode: PUBLIC, content: OWN_DROP_IN.as_bytes() };
+        session.run(&host.ssh, "change Caddy's unit", &[write, Request::ReloadUnits])?;
+    }
     let files = front.files(caddy.is_recent());
-    let reloads = front.needs_reload(&files);
-    if files == before.files && !reloads {
-        return Ok(());
+    if front.needs_reload(&files) {
+        session.progress(&format!("{name}: configuring Caddy"));
+        reload::load(session, host, &files, front.is_requested())?;
+    } else if files != caddy.files {
+        session.progress(&format!("{name}: writing the maintenance page"));
+        let requests = Request::replace_files(SITES_DIR, PUBLIC, &caddy.files, &files);
+        session.run(&host.ssh, "write the maintenance page", &requests)?;
     }
-    session.progress(&format!("{name}: configuring Caddy"));
-    let mut change = Request::replace_files(SITES_DIR, PUBLIC, &before.files, &files);
-    if reloads {
-        change.insert(0, Request::Schedule(Action::ReloadCaddy));
-        change.extend([
-            Request::ImportSites,
-            Request::ReloadCaddy { starts: front.is_requested() },
-            Request::CaddyReloaded,
-        ]);
-    }
-    // Caddy keeps its running configuration if it rejects the new one, but would not start with those files.
-    let mut undo = Request::replace_files(SITES_DIR, PUBLIC, &files, &before.files);
-    undo.extend((!caddy.imports_sites()).then_some(Request::RemoveImport));
-    apply_or_restore(session, host, "Caddy configuration", &change, &undo).map(drop).map_err(|failure| {
-        Failure { next: failure.next.or_else(|| Some(format!("correct {CADDYFILE} on {name}"))), ..failure }
-    })
+    Ok(())
 }
 
 /// Installs the missing packages, and returns the host's new state if there were any.
@@ -164,35 +173,36 @@ pub(super) async fn verify(
 ) -> Result<Vec<String>, Failure> {
     let (name, mut lines) = (front.host.name(), Vec::new());
     let caddy = &front.host.facts.caddy;
-    let mut is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
+    let is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
     let is_serving = front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
+    let mut issuance = Issuance { session, front: &front.host, timeout, is_reloaded };
     for site in &front.sites {
+        let service = &site.site.service;
         if !is_serving {
-            let Site { service, domains, .. } = &site.site;
             let text = format!(
                 "the hosts are set up, but Caddy on {name} is stopped or does not import {}",
                 site.site.urls()
             );
-            let next = format!(
-                "start it: `deployinator setup --service {service} --domain {} --front {name}`",
-                join(domains).replace(' ', "")
-            );
+            let next = format!("start it: `deployinator setup --service {service} --front {name}`");
             return Err(Failure::new(Exit::Failed, text, Some(&next)));
         }
         check_backends(session, &front.host, site)?;
-        let service = &site.site.service;
         lines.push(format!("{service} is at {}, through Caddy on {name}", site.site.urls()));
         for domain in &site.site.domains {
-            let certificate = await_certificate(session, &front.host, domain, (timeout, &mut is_reloaded))?;
+            let certificate = issuance.wait(site, domain).await?;
             lines.extend(site.is_requested.then_some(certificate));
         }
         if !site.is_requested {
             continue;
         }
         await_service(session, &front.host, site).await?;
-        if 1 < site.backends.len() {
+        if site.peers.is_empty() && site.backends.len() > 1 {
             lines.push(format!(
-                "the site is down if {name} is; to avoid that, use a load balancer of your cloud instead"
+                "the site is down if {name} is; to add another front host: `deployinator setup --service {service} --front NAME --install`"
+            ));
+        } else if !site.peers.is_empty() && front.gains(site) {
+            lines.push(format!(
+                "{name} is ready for visitors from your TCP balancer, floating address or DNS records"
             ));
         }
     }
@@ -223,56 +233,15 @@ fn check_backends(session: &Session, front: &Host, site: &FrontSite) -> Result<(
     Err(Failure::new(Exit::Failed, text, Some(&next)))
 }
 
-fn await_certificate(
-    session: &Session,
-    front: &Host,
-    domain: &Domain,
-    (timeout, is_reloaded): (Duration, &mut bool),
-) -> Result<String, Failure> {
-    session.progress(&format!("{}: checking the certificate of {domain}", front.name()));
-    let wait = |timeout| Request::AwaitCertificate { since: front.facts.time, timeout, domain };
-    let run = |requests: &[Request<'_>]| session.run(&front.ssh, "wait for the certificate", requests);
-    let mut report = run(&[wait(if *is_reloaded { timeout } else { Duration::ZERO })])?;
-    if report.get("issuer").is_none() && !std::mem::replace(is_reloaded, true) {
-        // After a failure, Caddy waits up to hours before its next attempt. A reload makes it try now.
-        report = run(&[Request::ReloadCaddy { starts: false }, wait(timeout)])?;
-    }
-    if let Some(issuer) = report.get("issuer") {
-        let expiry = report.get("expiry").unwrap_or_default();
-        return Ok(format!("{domain} has a certificate from {issuer}, until {expiry}; Caddy renews it"));
-    }
-    let next = format!(
-        "make sure that {domain} points to {} with all of its A and AAAA records, that the CA reaches ports 80 and 443 \
-         there, and that the host reaches the CA; then run the same command again",
-        front.name()
-    );
-    let (exit, cause) = match issuance_error(&report) {
-        Some(error) => (Exit::Failed, error),
-        None => (
-            Exit::GaveUp,
-            format!("Caddy has logged no error within {}", humantime::format_duration(timeout)),
-        ),
-    };
-    let text = format!("the hosts are set up, but {domain} has no certificate on {}: {cause}", front.name());
-    Err(Failure::new(exit, text, Some(&next)))
-}
-
-/// The error in the first of Caddy's log lines that has one.
-fn issuance_error(report: &Report) -> Option<String> {
-    report.all("log").find_map(|line| {
-        let entry: Value = serde_json::from_str(line).ok()?;
-        entry["problem"]["detail"].as_str().or(entry["error"].as_str()).map(str::to_owned)
-    })
-}
-
 /// If the service runs, waits until Caddy has found a healthy host.
 async fn await_service(session: &Session, front: &Host, site: &FrontSite) -> Result<(), Failure> {
-    let Site { service, domains, .. } = &site.site;
+    let service = &site.site.service;
     let status = session.client.status(Some(service)).await.unwrap_or_default();
     let Some(status) = status.service(service.as_str()) else { return Ok(()) };
     let is_serving =
         status.hosts.iter().any(|host| host.current.is_some() && host.availability() == Availability::In);
-    let Some(domain) = domains.first().filter(|_| is_serving && status.stopped.is_none()) else {
+    let Some(domain) = site.site.served_domains().next().filter(|_| is_serving && status.stopped.is_none())
+    else {
         return Ok(());
     };
     let requests = [Request::AwaitService(domain)];

@@ -5,6 +5,7 @@
 
 mod addresses;
 mod checks;
+mod fronts;
 mod openings;
 pub(super) mod pace;
 mod services;
@@ -173,7 +174,8 @@ impl Planner<'_> {
         }
         let networks =
             hosts.iter().filter_map(|it| self.unused_network(&it.host, it.settings.agent.advertise));
-        let doubts = networks.chain(self.choice_of_services(&hosts)).collect();
+        let doubts =
+            networks.chain(self.choice_of_services(&hosts)).chain(self.https.doubts.clone()).collect();
         Ok(Plan {
             fronts,
             without_front,

@@ -73,6 +73,7 @@ fn caddy_steps(front: &Front) -> Vec<String> {
     }
     let mut steps: Vec<_> =
         front.packages().iter().map(|name| format!("install the package {name}")).collect();
+    steps.extend(caddy.needs_drop_in().then(|| "make Caddy restart after a crash".to_owned()));
     if !caddy.imports_sites() {
         steps.push(format!("import {SITES_DIR} in {CADDYFILE}"));
     }
@@ -84,6 +85,7 @@ fn caddy_steps(front: &Front) -> Vec<String> {
     steps.extend(front.needs_reload(&files).then(|| "reload or start Caddy".to_owned()));
     let hosts = |site: &super::https::FrontSite| join(site.backends.iter().map(|it| &it.host));
     steps.extend(front.sites.iter().map(|site| format!("serve {} from {}", site.site.urls(), hosts(site))));
+    steps.extend(front.sites.iter().filter_map(|it| it.site.describe_features()));
     steps
 }
 
@@ -160,6 +162,8 @@ pub(super) fn ready(
     let mut summary =
         Summary::default().line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
     summary.details.extend(sites);
+    let planned = plan.fronts.iter().flat_map(|front| &front.sites);
+    summary.details.extend(planned.filter_map(|it| it.site.describe_features()).collect::<BTreeSet<_>>());
     if plans.iter().any(|plan| plan.host.is_new()) {
         summary = summary
             .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))

@@ -137,6 +137,9 @@ impl ResponderClient {
             )
         } else if let Some(senders) = rejected_senders(report, true) {
             format!("no balancer checks {listen} with plain HTTP/1: {senders}; {USE_HTTP}; {SEE_SNIPPET}")
+        } else if unlisted.is_empty() && self.options.is_site {
+            let fronts = list(self.options.settings.from.iter().map(|(ip, _)| ip));
+            format!("no balancer checks {listen}: Caddy at {fronts} is down, or cannot reach that port")
         } else if unlisted.is_empty() {
             // HAProxy resets a TCP check before the handshake completes, so the responder never sees it.
             format!(

@@ -1,6 +1,6 @@
 //! Counts the check results returned to each balancer, and infers where it sends requests. The caller supplies the time.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +63,9 @@ impl Checkers {
         self.0
             .retain(|known| known.is_current(settings, now) || now.saturating_sub(known.last) <= longest_gap);
         if let Some(known) = self.0.iter_mut().find(|known| known.origin == origin) {
+            if !known.is_current(settings, now) {
+                known.resume(now);
+            }
             known.add_gap(now.saturating_sub(known.last).min(longest_gap));
             return known.answered(settings, failure, says_up, now);
         }
@@ -104,8 +107,7 @@ impl Checkers {
 
     pub(super) fn coverage(&self, settings: &Settings, now: Duration) -> Coverage {
         let mut coverage = Coverage::default();
-        // Ignore clients with fewer than three checks, which may be manual requests.
-        for checker in self.current(settings, now).filter(|checker| 2 <= checker.gaps) {
+        for checker in self.regular(settings, now) {
             let Origin { source, listed, port, .. } = checker.origin;
             match port {
                 _ if !listed => coverage.unlisted.insert(source),
@@ -118,6 +120,16 @@ impl Checkers {
             }
         }
         coverage
+    }
+
+    /// The listed addresses that check regularly.
+    pub(super) fn balancers(&self, settings: &Settings, now: Duration) -> BTreeSet<IpAddr> {
+        self.regular(settings, now).filter(|it| it.origin.listed).map(|it| it.origin.source).collect()
+    }
+
+    /// Ignores clients with fewer than three checks, which may be manual requests.
+    fn regular(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
+        self.current(settings, now).filter(|checker| checker.gaps >= 2)
     }
 
     fn current(&self, settings: &Settings, now: Duration) -> impl Iterator<Item = &Checker> {
@@ -140,6 +152,14 @@ impl Checker {
             up_since: None,
             down_since: None,
         }
+    }
+
+    /// Handles a return after an outage. A join may have ended without this balancer, so it counts as a latecomer. It may
+    /// also have restarted, and then sends requests to a draining target again.
+    fn resume(&mut self, now: Duration) {
+        self.first = now;
+        self.streak = 0;
+        self.down_since = None;
     }
 
     fn covers(&self, port: u16) -> bool {

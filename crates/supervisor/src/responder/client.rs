@@ -52,6 +52,8 @@ pub struct Options {
     pub required: Vec<u16>,
     /// Whether instances are updated separately, which requires each check to name its target.
     pub needs_names: bool,
+    /// Whether `setup` has written the balancer, so that each address in `from` is a front host with Caddy.
+    pub is_site: bool,
 }
 
 /// A client for one service's responder. The first request starts the responder.
@@ -60,6 +62,7 @@ pub struct ResponderClient {
     pub(super) options: Options,
     starting: tokio::sync::Mutex<()>,
     notices: Mutex<Vec<String>>,
+    silent_sources: Mutex<Vec<String>>,
     /// The current value of `Settings::serving`.
     serving: Mutex<BTreeSet<u16>>,
     default_probe: Mutex<Option<ProbeSpec>>,
@@ -83,6 +86,7 @@ impl ResponderClient {
             options,
             starting: tokio::sync::Mutex::default(),
             notices: Mutex::default(),
+            silent_sources: Mutex::default(),
             default_probe: Mutex::default(),
         }
     }
@@ -135,7 +139,13 @@ impl ResponderClient {
                 }
                 self.call("start the check responder", Action::Report).await
             };
-            let (notices, is_running) = match refreshed.await {
+            let refreshed = refreshed.await;
+            let silences = refreshed.iter().flat_map(|report| &report.silences);
+            // A user's own `from` may list networks that no balancer uses.
+            let expected = silences.filter(|it| it.has_checked || self.options.is_site);
+            *self.silent_sources.lock().expect("no panic under this lock") =
+                expected.map(|it| it.source.clone()).collect();
+            let (notices, is_running) = match refreshed {
                 Ok(report) => (self.notices_of(&report), true),
                 Err(fault) => (vec![format!("cannot {}", Chain(&fault))], false),
             };
@@ -160,6 +170,19 @@ impl ResponderClient {
     /// Only if the lock is poisoned, which cannot happen because no holder panics.
     pub fn notices(&self) -> Vec<String> {
         self.notices.lock().expect("no panic under this lock").clone()
+    }
+
+    /// The addresses and networks of the balancers whose checks are missing.
+    ///
+    /// # Panics
+    /// Only if the lock is poisoned.
+    pub fn silent_sources(&self) -> Vec<String> {
+        self.silent_sources.lock().expect("no panic under this lock").clone()
+    }
+
+    /// See [`Options::is_site`].
+    pub fn is_site(&self) -> bool {
+        self.options.is_site
     }
 
     /// Sets the probe for targets that are admitted from now on, unless the settings have one.

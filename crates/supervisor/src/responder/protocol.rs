@@ -107,6 +107,16 @@ pub(super) struct Report {
     pub(super) coverage: Coverage,
     #[serde(default)]
     pub(super) rejections: Vec<Rejection>,
+    #[serde(default)]
+    pub(super) silences: Vec<Silence>,
+}
+
+/// An entry of `from` that sends no checks.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Silence {
+    pub(super) source: String,
+    /// Whether it has ever checked this responder regularly.
+    pub(super) has_checked: bool,
 }
 
 /// A recent connection that carried no valid HTTP/1 request.

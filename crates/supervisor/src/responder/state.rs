@@ -15,6 +15,7 @@ use super::{
     checkers::{Checkers, Origin},
     protocol::{Failure, Rejection, Report, Settings},
     rejections::Rejections,
+    silences::Silences,
 };
 
 const TARGETS_FILE: &str = "targets.json";
@@ -47,6 +48,8 @@ pub(super) struct State {
     checkers: Checkers,
     #[serde(default)]
     rejections: Rejections,
+    #[serde(default)]
+    silences: Silences,
     /// The agent's failed probes, by port, with their time.
     failures: BTreeMap<u16, (String, Duration)>,
 }
@@ -69,6 +72,7 @@ impl State {
             is_unsaved: false,
             checkers,
             rejections: Rejections::default(),
+            silences: Silences::default(),
             failures: BTreeMap::new(),
         };
         match stored {
@@ -177,7 +181,7 @@ impl State {
         self.rejections.record(&self.settings, rejection, now());
     }
 
-    pub(super) fn report(&self) -> Report {
+    pub(super) fn report(&mut self) -> Report {
         let (settings, now) = (&self.settings, now());
         let progress = |(port, admission): (&u16, &Admission)| {
             (*port, self.checkers.progress(settings, *port, *admission != Admission::Draining, now))
@@ -190,6 +194,7 @@ impl State {
             targets: self.targets.iter().map(progress).collect(),
             coverage: self.checkers.coverage(settings, now),
             rejections: self.rejections.recent(now),
+            silences: self.silences.update(settings, &self.checkers.balancers(settings, now), now),
         }
     }
 

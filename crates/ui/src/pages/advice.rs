@@ -140,6 +140,14 @@ fn host_advice(service: &ServiceStatus) -> Vec<String> {
             names(&silent)
         )),
     }
+    let (unused, reachable): (Vec<_>, Vec<_>) =
+        reachable.into_iter().partition(|host| host.awaits_balancer());
+    if !unused.is_empty() {
+        advice.push(format!(
+            "{name} is running on {}, but its balancer sends it no requests. See why: `deployinator status --service {name}`",
+            names(&unused)
+        ));
+    }
     let hosts = names(&reachable);
     match reachable[..] {
         [] => (),

@@ -56,12 +56,31 @@ fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
     let folders = definition.writable.iter().chain(&definition.persistent);
     let mut parts = folders.flat_map(|folder| folder.ancestors()).filter(|part| !part.as_os_str().is_empty());
     let file = parts.find(|part| root.join(part).symlink_metadata().is_ok_and(|found| !found.is_dir()));
-    program.or(file.map(|path| {
+    let assets = definition.assets.as_ref().and_then(|folder| assets_problem(root, folder));
+    program.or(assets).or(file.map(|path| {
         format!(
             "{} is a file or a link in the release, so it cannot be made a writable folder",
             path.display()
         )
     }))
+}
+
+fn assets_problem(root: &Path, folder: &Path) -> Option<String> {
+    let mut parts = folder.ancestors().filter(|part| !part.as_os_str().is_empty());
+    if let Some(link) = parts.find(|part| root.join(part).is_symlink()) {
+        return Some(format!(
+            "assets: {} is a link; name the folder that it leads to, or copy the files into the release",
+            link.display()
+        ));
+    }
+    (!root.join(folder).is_dir()).then(|| missing_assets(folder))
+}
+
+pub(crate) fn missing_assets(folder: &Path) -> String {
+    format!(
+        "assets: the release has no folder {}; build the assets into it, or remove the key",
+        folder.display()
+    )
 }
 
 /// Only hosts can check a program in `PATH`, an absolute path, or the target of a link.

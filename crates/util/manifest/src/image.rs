@@ -4,17 +4,17 @@ use std::{path::Path, time::Duration};
 
 use config::{Application, Definition, FIRST_UNPRIVILEGED_PORT};
 use model::definition::{self as record, Keys, ServiceDefinition};
-use ociimage::{Config, DEFAULT_PATH, Files, Found, Tree, User};
+use ociimage::{Config, DEFAULT_PATH, Files, Found, User};
 use ports::{ProbeSpec, supervisor::StopSignal};
 
-use crate::{Error, FILE, Manifest, read, tables::CORRECT_IT};
+use crate::{Error, FILE, Manifest, definition::missing_assets, read, tables::CORRECT_IT};
 
 /// The kernel reads this much of a script's first line.
 const SCRIPT_HEAD_BYTES: u64 = 256;
 /// The runtime mounts its own file systems there.
 const SYSTEM_FOLDERS: [&str; 3] = ["proc", "sys", "dev"];
 /// Every container can write there.
-const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/run", "/var/run"];
+pub(crate) const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/run", "/var/run"];
 
 /// The value of [`model::Release::definition`] for the image in `root`.
 pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Definition, Error> {
@@ -22,11 +22,15 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
         return Ok(application.record.clone());
     }
     let config = Config::read(root).map_err(|error| Error::new(error.to_string(), CORRECT_IT))?;
-    let keys = only_port(&config).map(|port| {
-        Keys::from([("port".into(), port.to_string()), ("probe".into(), r#"{ kind = "tcp" }"#.into())])
-    });
+    let port = only_port(&config);
+    let mut keys = Keys::new();
+    keys.extend(port.map(|port| ("port".into(), port.to_string())));
+    // With only low ports, it needs the hosts' port, and the probe shows whether it listens there.
+    if port.is_some() || config.ports.last().is_some_and(|port| *port < FIRST_UNPRIVILEGED_PORT) {
+        keys.insert("probe".into(), r#"{ kind = "tcp" }"#.into());
+    }
     let name = "image".parse().expect("a valid name");
-    let fallback = ServiceDefinition { name, line: 0, keys: keys.unwrap_or_default(), soak: Duration::ZERO };
+    let fallback = ServiceDefinition { name, line: 0, keys, soak: Duration::ZERO };
     Ok(record::Definition { fallback: Some(fallback), ..record::Definition::default() })
 }
 
@@ -34,6 +38,40 @@ pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Def
 fn only_port(config: &Config) -> Option<u16> {
     let mut usable = config.ports.range(FIRST_UNPRIVILEGED_PORT..);
     usable.next().copied().filter(|_| usable.next().is_none())
+}
+
+/// Why an image has nothing to run for a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CommandError {
+    #[error("the image has no CMD or ENTRYPOINT; add one, or set command in a {FILE}")]
+    Missing,
+    #[error("entrypoint discards the image's CMD, as with Docker; set command too")]
+    Discarded,
+    #[error(
+        "the image's ENTRYPOINT is in shell form, so it would run instead of the command; make it the image's CMD, or \
+         set entrypoint = [] and command for the service"
+    )]
+    Ignored,
+}
+
+/// The program and arguments with which a service runs `command`, or else the image's own command. Not empty.
+pub fn image_argv(
+    config: &Config,
+    definition: &Definition,
+    command: Option<&[String]>,
+) -> Result<Vec<String>, CommandError> {
+    let entrypoint = definition.entrypoint.as_deref();
+    let argv = if !definition.container {
+        config.argv(entrypoint, command)
+    } else if command.is_some() && entrypoint.is_none() && config.ignores_arguments() {
+        return Err(CommandError::Ignored);
+    } else {
+        config.docker_argv(entrypoint, command)
+    };
+    if argv.is_empty() {
+        return Err(if config.cmd.is_empty() { CommandError::Missing } else { CommandError::Discarded });
+    }
+    Ok(argv)
 }
 
 /// Checks that the image in `root` can run as its manifest says.
@@ -49,7 +87,9 @@ pub fn check_image(root: &Path, config: &Config, files: &impl Files) -> Result<(
     }
     let image = Image { config, files, manifest: &manifest };
     image.check_folder(Path::new(TEMPORARY_FOLDERS[0]))?;
-    let Some(application) = manifest.application().map_err(in_file)? else { return image.check_alone() };
+    let Some(application) = manifest.application().map_err(in_file)? else {
+        return image.check_service(None, &Definition::default());
+    };
     for (service, definition) in application.record.services.iter().zip(&application.services) {
         let ServiceDefinition { name, line, .. } = service;
         let checked = image.check_service(Some(service), definition);
@@ -65,24 +105,15 @@ struct Image<'a, F> {
 }
 
 impl<F: Files> Image<'_, F> {
-    fn check_alone(&self) -> Result<(), String> {
-        if let Some(port) = self.config.ports.last().filter(|port| **port < FIRST_UNPRIVILEGED_PORT) {
-            return Err(format!(
-                "it exposes port {port}, but an image cannot listen below {FIRST_UNPRIVILEGED_PORT}; make it listen on a \
-                 port such as 8080, and EXPOSE that, or set port in a {FILE}"
-            ));
-        }
-        self.check_service(None, &Definition::default())
-    }
-
     fn check_service(
         &self,
         service: Option<&ServiceDefinition>,
         definition: &Definition,
     ) -> Result<(), String> {
-        self.check_command(service, definition.entrypoint.as_deref(), definition.command.as_deref())?;
+        self.check_command(service, definition, definition.command.as_deref())?;
         if let Some(ProbeSpec::Command { argv, .. }) = &definition.probe {
-            self.check_command(service, Some(&[]), Some(argv))
+            let without_entrypoint = Definition { entrypoint: Some(Vec::new()), ..Definition::default() };
+            self.check_command(service, &without_entrypoint, Some(argv))
                 .map_err(|problem| format!("probe: {problem}"))?;
         }
         if let Some(name) = self.config.stop_signal_name().filter(|_| definition.stop_signal.is_none())
@@ -90,19 +121,39 @@ impl<F: Files> Image<'_, F> {
         {
             return Err(format!("its STOPSIGNAL {name:?} is not supported; set stop_signal in a {FILE}"));
         }
+        self.check_assets(definition)?;
         let mut folders = definition.writable.iter().chain(&definition.persistent);
         folders.try_for_each(|folder| self.check_folder(folder))
     }
 
+    fn check_assets(&self, definition: &Definition) -> Result<(), String> {
+        let Some(folder) = &definition.assets else { return Ok(()) };
+        let resolve =
+            |path: &Path| self.files.resolve(&self.config.working_directory.join(path)).unwrap_or_default();
+        let resolved = resolve(folder);
+        let is_mounted = SYSTEM_FOLDERS.iter().any(|system| resolved.starts_with(system))
+            || TEMPORARY_FOLDERS.iter().any(|temporary| resolve(Path::new(temporary)).starts_with(&resolved));
+        if is_mounted {
+            return Err(format!(
+                "assets: {} is a system folder; name one that has only assets",
+                folder.display()
+            ));
+        }
+        if self.files.entry(&resolved) != Some(Found::Directory) {
+            return Err(missing_assets(folder));
+        }
+        definition.assets_conflict(resolve).map_or(Ok(()), |problem| Err(format!("assets: {problem}")))
+    }
+
     /// The first service usually runs them.
     fn check_tasks(&self, application: &Application) -> Result<(), String> {
-        let (service, first) = (application.record.services.first(), application.services.first());
-        let entrypoint = first.and_then(|first| first.entrypoint.as_deref());
+        let service = application.record.services.first();
+        let Some(first) = application.services.first() else { return Ok(()) };
         for (key, command) in
             [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)]
         {
             let checked =
-                command.as_deref().map_or(Ok(()), |it| self.check_command(service, entrypoint, Some(it)));
+                command.as_deref().map_or(Ok(()), |it| self.check_command(service, first, Some(it)));
             checked.map_err(|problem| format!("{FILE}: {key}: {problem}"))?;
         }
         Ok(())
@@ -111,20 +162,18 @@ impl<F: Files> Image<'_, F> {
     fn check_command(
         &self,
         service: Option<&ServiceDefinition>,
-        entrypoint: Option<&[String]>,
+        definition: &Definition,
         command: Option<&[String]>,
     ) -> Result<(), String> {
-        let argv = self.config.argv(entrypoint, command);
-        let Some(program) = argv.first() else {
-            return Err(format!("the image has no CMD or ENTRYPOINT; add one, or set command in a {FILE}"));
-        };
+        let argv = image_argv(self.config, definition, command).map_err(|error| error.to_string())?;
+        let program = &argv[0];
         let variables = self.manifest.environment("", service.map(|service| &service.name));
         let path = variables.get("PATH").or(self.config.environment.get("PATH"));
         let (directory, path) = (&self.config.working_directory, path.map_or(DEFAULT_PATH, String::as_str));
         if let Some(file) = self.files.find_program(program, directory, path) {
             return self.check_interpreter(program, &file);
         }
-        let replaced = (command.is_some_and(|command| command == argv) && entrypoint.is_none())
+        let replaced = (command.is_some_and(|command| command == argv) && definition.entrypoint.is_none())
             .then(|| self.config.entrypoint.first())
             .flatten();
         Err(match (self.files.find(&directory.join(program)), replaced) {
@@ -175,41 +224,4 @@ impl<F: Files> Image<'_, F> {
             _ => Err(format!("{} cannot be made a writable folder", folder.display())),
         }
     }
-}
-
-/// Describes what the image in `root` probably expects, but will not get. `None` if it cannot be read.
-pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
-    let (config, manifest) = (Config::read(root).ok()?, read(root, None).ok()?);
-    let (tree, application) = (Tree::read(root, &config).ok()?, manifest.application().ok()?);
-    let directory = &config.working_directory;
-    let mut found = Vec::new();
-    let elsewhere =
-        || tree.entries().map(|(path, _)| Path::new("/").join(path)).find(|path| path.ends_with(FILE));
-    if let Some(path) = (!root.join(FILE).exists()).then(elsewhere).flatten() {
-        found.push(format!("the image's {path:?} is ignored, because it is not in the WORKDIR {directory:?}; move it there, or pass --manifest"));
-    }
-    let tasks = application.map(|it| it.tasks.clone()).unwrap_or_default();
-    for (key, is_unused) in [
-        ("migrate", tasks.migrate.is_none()),
-        ("contract", tasks.contract.is_none() && manifest.schema.is_some()),
-    ] {
-        if is_unused && tree.find_program(&format!("bin/{key}"), directory, "").is_some() {
-            found.push(format!(
-                "the image's bin/{key} does not run; to run it, set {key} = [\"bin/{key}\"] in {FILE}"
-            ));
-        }
-    }
-    if application.is_none() && only_port(&config).is_none() && !config.ports.is_empty() {
-        found.push(format!("the image exposes several ports, {:?}, so only the hosts' port and probe apply; choose one in a {FILE}", config.ports));
-    }
-    let services = application.iter().flat_map(|application| &application.services);
-    let folders =
-        services.flat_map(|it| it.writable.iter().chain(&it.persistent)).map(|it| directory.join(it));
-    let folders: Vec<_> = folders.chain(TEMPORARY_FOLDERS.map(Into::into)).collect();
-    for volume in
-        config.volumes.iter().filter(|volume| !folders.iter().any(|folder| volume.starts_with(folder)))
-    {
-        found.push(format!("the image's VOLUME {volume:?} is read-only, unless the hosts mount it; list it under writable or persistent in {FILE}"));
-    }
-    Some(found)
 }

@@ -6,6 +6,7 @@ mod contract;
 mod definition;
 mod file;
 mod image;
+mod image_warnings;
 mod mistakes;
 mod tables;
 #[cfg(test)]
@@ -20,7 +21,7 @@ pub use self::{
     contract::contract_digest,
     definition::{definition_of, is_executable},
     file::{read, schema_of},
-    image::check_image,
+    image::{CommandError, check_image, image_argv},
     mistakes::likely_mistakes,
     tables::parse,
 };

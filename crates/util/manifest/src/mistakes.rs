@@ -1,11 +1,15 @@
 //! Finds ignored settings that resemble ours. They cannot be refused, because the file may be meant for another tool.
 
-use std::{fs, io::Read as _, path::Path};
+use std::{
+    fs,
+    io::Read as _,
+    path::{Path, PathBuf},
+};
 
 use config::Application;
 use toml::{Table, Value};
 
-use crate::{FILE, file::read_file, image, tables::document};
+use crate::{FILE, file::read_file, image_warnings, tables::document};
 
 /// Our tables, each with other names that people use for it.
 const TABLES: [(&str, &[&str]); 2] =
@@ -25,12 +29,18 @@ pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&s
         Ok(Some(bytes)) => {
             let found = document(&bytes).map(|(document, _)| in_document(&document, cluster));
             let wrapped = nix_store.map(|_| wrapped_programs(root, &bytes));
-            [found.unwrap_or_default(), unexpanded_ports(&bytes), wrapped.unwrap_or_default()].concat()
+            [
+                found.unwrap_or_default(),
+                unexpanded_ports(&bytes),
+                linked_assets(root, &bytes),
+                wrapped.unwrap_or_default(),
+            ]
+            .concat()
         }
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
     };
-    let of_image = ociimage::is_release(root).then(|| image::likely_mistakes(root)).flatten();
+    let of_image = ociimage::is_release(root).then(|| image_warnings::likely_mistakes(root)).flatten();
     [found, of_image.unwrap_or_default()].concat()
 }
 
@@ -101,6 +111,21 @@ fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
     found
 }
 
+/// Finds links at the top of an `assets` folder, such as `symlinkJoin` and `collectstatic --link` create.
+fn linked_assets(root: &Path, bytes: &[u8]) -> Vec<String> {
+    let manifest = crate::parse(bytes).unwrap_or_default();
+    let Ok(Some(application)) = manifest.application() else { return Vec::new() };
+    let warning = |folder: &PathBuf| {
+        let link = fs::read_dir(root.join(folder)).ok()?.flatten().find(|entry| entry.path().is_symlink())?;
+        Some(format!(
+            "the asset {:?} is a link, so other releases will not offer it; copy it into the folder",
+            folder.join(link.file_name())
+        ))
+    };
+    let folders = application.services.iter().filter_map(|service| service.assets.as_ref());
+    folders.filter(|folder| folder.is_relative()).filter_map(warning).collect()
+}
+
 /// Finds programs that name the store path `root`, as those of `wrapProgram` do. They miss the folders in the release's mirror.
 fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
@@ -115,11 +140,18 @@ fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
         let _ = fs::File::open(root.join(program))
             .and_then(|it| it.take(MAX_WRAPPER_BYTES).read_to_end(&mut start));
         let text = String::from_utf8_lossy(&start);
-        let mut folders = definition.writable.iter().chain(&definition.persistent);
-        if folders.any(|folder| !mentions.contains(&*folder.to_string_lossy()))
-            && text.contains(&*root.to_string_lossy())
-            && !text.contains(ROOT_VARIABLE)
-        {
+        if !text.contains(&*root.to_string_lossy()) || text.contains(ROOT_VARIABLE) {
+            continue;
+        }
+        let is_unmentioned = |folder: &PathBuf| !mentions.contains(&*folder.to_string_lossy());
+        if definition.assets.as_ref().is_some_and(is_unmentioned) {
+            found.push(format!(
+                "{program} names its own store path, so {} may not see the assets of other releases. Let it find the folder \
+                 below ${ROOT_VARIABLE}; if it does, name that variable and the folder in one comment line in {FILE}",
+                service.name
+            ));
+        }
+        if definition.writable.iter().chain(&definition.persistent).any(is_unmentioned) {
             found.push(format!(
                 "{program} names its own store path, so {} may write into the Nix store instead of its writable and persistent \
                  folders. Let it find them below ${ROOT_VARIABLE}; if it does, name that variable and the folders in one comment line in {FILE}",

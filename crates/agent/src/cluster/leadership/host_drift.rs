@@ -23,6 +23,8 @@ const MAX_TARGETS: usize = 64;
 const MAX_SERVICES: usize = 256;
 /// Enough for the 16 target groups that a service may have.
 const MAX_BALANCER_BYTES: usize = 4096;
+/// Enough for any IPv6 network.
+const MAX_SOURCE_BYTES: usize = 64;
 
 /// Facts about a host that accompany each status report.
 #[derive(Debug, Clone, Default)]
@@ -44,6 +46,7 @@ pub(crate) struct HostProfile {
     pub(crate) applied_balancers: BTreeMap<ServiceName, String>,
     /// A checksum of the variables that the host gives to each service.
     pub(crate) variables: BTreeMap<ServiceName, u32>,
+    pub(crate) silent_balancers: Vec<api::v1::SilentBalancer>,
 }
 
 impl HostProfile {
@@ -69,6 +72,16 @@ impl HostProfile {
     pub(crate) fn bounded_balancers(reported: &[api::v1::AppliedBalancer]) -> BTreeMap<ServiceName, String> {
         let bounded = reported.iter().filter(|it| it.balancer.len() <= MAX_BALANCER_BYTES).take(MAX_SERVICES);
         bounded.filter_map(|it| Some((it.service.parse().ok()?, it.balancer.clone()))).collect()
+    }
+
+    /// A remote host's silent balancers. Their sources appear in advice, so they must look like addresses.
+    pub(crate) fn bounded_silences(reported: &[api::v1::SilentBalancer]) -> Vec<api::v1::SilentBalancer> {
+        let valid = reported.iter().filter(|it| {
+            it.service.parse::<ServiceName>().is_ok()
+                && it.source.len() <= MAX_SOURCE_BYTES
+                && it.source.chars().all(|c| c.is_ascii_alphanumeric() || ".:/".contains(c))
+        });
+        valid.take(MAX_SERVICES).cloned().collect()
     }
 
     pub(crate) fn bounded_variables(reported: &[api::v1::VariablesDigest]) -> BTreeMap<ServiceName, u32> {

@@ -75,6 +75,7 @@ impl Link {
             ca_expires_ms: millis(profile.expiries.ca),
             signed_services: profile.signed_services.iter().cloned().collect(),
             notify_targets: profile.notify_targets.clone(),
+            silent_balancers: profile.silent_balancers.clone(),
             applied_balancers: profile
                 .applied_balancers
                 .iter()

@@ -120,6 +120,7 @@ impl InternalService {
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
             variables: HostProfile::bounded_variables(&sighting.variables),
+            silent_balancers: HostProfile::bounded_silences(&sighting.silent_balancers),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
         Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))
@@ -244,6 +245,7 @@ impl Agent for InternalService {
             .chain(&sighting.signed_services)
             .chain(&sighting.notify_targets)
             .chain(sighting.applied_balancers.iter().flat_map(|it| [&it.service, &it.balancer]))
+            .chain(sighting.silent_balancers.iter().flat_map(|it| [&it.service, &it.source]))
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;

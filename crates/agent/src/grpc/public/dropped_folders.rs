@@ -9,7 +9,7 @@ use std::{
 use api::v1;
 use config::Definition;
 use futures_util::{StreamExt as _, stream};
-use host::data::Data;
+use host::{data::Data, sharing::Sharing};
 use model::{Release, ServiceName, secrets::list};
 use tokio::time::{Instant, timeout_at};
 
@@ -44,12 +44,15 @@ pub(super) async fn of_service(
     let running = status.hosts.iter().filter_map(|host| host.current.clone());
     let current = running.chain(status.completed).chain(status.active.and_then(|active| active.target));
     let current: BTreeMap<String, v1::Release> = current.map(|it| (it.id.clone(), it)).collect();
-    let before: BTreeSet<String> =
-        current.into_values().filter_map(|it| Release::try_from(it).ok()).flat_map(|it| names(&it)).collect();
+    let current: Vec<Release> = current.into_values().filter_map(|it| Release::try_from(it).ok()).collect();
+    let before: BTreeSet<String> = current.iter().flat_map(names).collect();
+    let definition = Definition::of(release, service, &BTreeSet::new()).unwrap_or_default();
+    let unshared =
+        current.iter().filter(|_| !definition.container).find_map(|old| unshared_warning(service, old));
     let after = names(release);
     let dropped: Vec<&String> = before.iter().filter(|name| !after.contains(name)).collect();
     if dropped.is_empty() {
-        return Vec::new();
+        return unshared.into_iter().collect();
     }
     let request = &v1::DroppedFoldersRequest {
         version: VERSION,
@@ -79,16 +82,35 @@ pub(super) async fn of_service(
         };
         texts.into_iter().for_each(|text| hosts.entry(text).or_default().push(host.clone()));
     }
-    let writable = Definition::of(release, service, &BTreeSet::new()).unwrap_or_default().writable;
-    let is_writable =
-        |name: &&&String| writable.iter().any(|folder| host::data::overlaps(folder, Path::new(name)));
+    let is_writable = |name: &&&String| {
+        definition.container
+            || definition.writable.iter().any(|folder| host::data::overlaps(folder, Path::new(name)))
+    };
     let moved = dropped.iter().filter(is_writable).filter(|_| !hosts.is_empty()).map(|name| {
+        if definition.container {
+            return format!("with container = {{}}, {service} loses what it writes to {name} at each start");
+        }
         format!(
             "{name} of {service} becomes writable, so each release starts without its files. Hosts that have had the \
              persistent folder keep what is written there; new hosts delete it with the release"
         )
     });
-    hosts.iter().map(|(text, hosts)| format!("{}: {text}", list(hosts))).chain(moved).collect()
+    hosts
+        .iter()
+        .map(|(text, hosts)| format!("{}: {text}", list(hosts)))
+        .chain(moved)
+        .chain(unshared)
+        .collect()
+}
+
+fn unshared_warning(service: &ServiceName, old: &Release) -> Option<String> {
+    let sharing = Sharing::of(old);
+    let (folder, other) = sharing.partners(service).into_iter().next()?;
+    Some(format!(
+        "without container = {{}}, {service} returns to the persistent folder {} that it had before sharing one with \
+         {other}. The shared data stays with the service that had it first",
+        folder.display()
+    ))
 }
 
 fn describe(service: &ServiceName, folder: &v1::DroppedFolder) -> String {
@@ -120,8 +142,10 @@ pub(crate) fn of_this_host(
     request: &v1::DroppedFoldersRequest,
 ) -> v1::DroppedFoldersResponse {
     let paths = |names: &[String]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
-    let dropped = Data::of(state, service).dropped(&paths(&request.before), &paths(&request.after));
-    let folders = dropped.into_iter().map(|folder| v1::DroppedFolder {
+    let own = Data::of(state, service);
+    let dropped =
+        [own.shared(), own].map(|data| data.dropped(&paths(&request.before), &paths(&request.after)));
+    let folders = dropped.into_iter().flatten().map(|folder| v1::DroppedFolder {
         name: text(&folder.name),
         path: text(&folder.path),
         successor_exists: folder.successor.as_deref().is_some_and(Path::exists),

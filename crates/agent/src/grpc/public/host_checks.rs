@@ -2,13 +2,19 @@
 //!
 //! A host that is not asked, is too old for the call or does not answer reports its obstacle during staging.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::{Push, refusal, v1};
 use futures_util::future::join_all;
-use host::checks::definition;
+use host::checks::{
+    definition::{self, PushOptions},
+    exposed_ports,
+};
 use model::{Release, ServiceName, secrets::list};
-use tokio::time::timeout;
+use tokio::{task::spawn_blocking, time::timeout};
 use tonic::Status;
 
 use super::{answers::service_name, dispatch::Dispatcher, dropped_folders};
@@ -41,35 +47,61 @@ impl Warnings {
 impl Dispatcher {
     /// Refuses a release whose definition a host cannot run.
     pub(super) async fn check_on_hosts(&self, push: &Push, release: &Release) -> Result<Warnings, Status> {
-        let services = push.services().filter(|service| !service.is_system());
-        let checks: Vec<_> =
-            services.map(|service| self.check_service_on_hosts(push, service, release)).collect();
-        let mut all = Warnings::default();
-        for warnings in join_all(checks).await {
-            let warnings = warnings?;
-            all.data.extend(warnings.data);
-            all.settings.extend(warnings.settings);
+        let store = self.context().store.clone();
+        let id = release.id.clone();
+        let known = spawn_blocking(move || store.exposed_ports(&id)).await.unwrap_or_default();
+        let known: Vec<u32> = known.into_iter().map(u32::from).collect();
+        let (warnings, exposed) = self.check_services_on_hosts(push, release, &known).await?;
+        if exposed.len() <= known.len() {
+            return Ok(warnings);
         }
-        Ok(all)
+        // The image was uploaded to another host, so only that one could check its ports.
+        Ok(self.check_services_on_hosts(push, release, &exposed).await?.0)
     }
 
+    /// Also returns the exposed ports that any host knows of.
+    async fn check_services_on_hosts(
+        &self,
+        push: &Push,
+        release: &Release,
+        exposed: &[u32],
+    ) -> Result<(Warnings, Vec<u32>), Status> {
+        let services = push.services().filter(|service| !service.is_system());
+        let checks: Vec<_> =
+            services.map(|service| self.check_service_on_hosts(push, service, release, exposed)).collect();
+        let mut all = Warnings::default();
+        let mut reported = BTreeSet::new();
+        for checked in join_all(checks).await {
+            let (data, answers) = checked?;
+            all.data.extend(data);
+            all.settings.extend(merge_warnings(&answers));
+            reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
+        }
+        all.settings.extend(self.sharing_warnings(push, release).await);
+        Ok((all, reported.into_iter().collect()))
+    }
+
+    /// Returns the warnings about data, and the hosts' answers.
     async fn check_service_on_hosts(
         &self,
         push: &Push,
         service: &ServiceName,
         release: &Release,
-    ) -> Result<Warnings, Status> {
+        exposed: &[u32],
+    ) -> Result<(Vec<String>, Answers), Status> {
         let membership = self.membership()?;
         let link = &membership.link;
         // Without a status there is no leader, and the push fails too.
         let fleet = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
-        let Some(status) = fleet.services.into_iter().next() else { return Ok(Warnings::default()) };
+        let Some(status) = fleet.services.into_iter().next() else { return Ok((Vec::new(), Answers::new())) };
         let request = v1::CheckDefinitionRequest {
             version: VERSION,
             cluster: link.cluster().to_string(),
             service: service.to_string(),
             release: Some(release.clone().into()),
             beside: push.policy.as_ref().map(|policy| policy.beside),
+            services: push.services().map(ToString::to_string).collect(),
+            exposed_ports: exposed.to_vec(),
         };
         let calls: Vec<_> = status
             .hosts
@@ -84,7 +116,7 @@ impl Dispatcher {
         let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
         let data = dropped_folders::of_service(link, service, status, release).await;
-        Ok(Warnings { data, settings: merge_warnings(&answers) })
+        Ok((data, answers))
     }
 }
 
@@ -140,15 +172,27 @@ pub(crate) async fn of_this_host(
     let release = Release::try_from(request.release.unwrap_or_default())?;
     let settings = context.configuration.on_disk().0.settings.clone();
     let folder = context.configuration.path().to_owned();
+    let services = request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
+    let push = PushOptions { beside: request.beside, services };
+    let store = context.store.clone();
     let check = move || {
+        let mut exposed = store.exposed_ports(&release.id);
+        exposed.extend(request.exposed_ports.iter().filter_map(|port| u16::try_from(*port).ok()));
+        let ports = exposed_ports::check(&settings, &name, &release, &push, &exposed);
         let obstacle = definition::https_port_obstacle(&folder, &settings, &name, &release)
-            .or_else(|| definition::obstacle(&settings, &name, &release, request.beside));
-        let mut warnings = Vec::new();
+            .or_else(|| definition::obstacle(&settings, &name, &release, &push))
+            .or(ports.obstacle);
+        let mut warnings = ports.warnings;
         if let Some(own) = settings.services.get(&name) {
             warnings.extend(definition::override_warning(own, &name, &release));
             warnings.extend(definition::limits_warning(own, &name, &release));
+            warnings.extend(host::sharing::key_change_warning(&settings.agent.state_dir, &name, &release));
         }
-        v1::CheckDefinitionResponse { obstacle, warnings }
+        v1::CheckDefinitionResponse {
+            obstacle,
+            warnings,
+            exposed_ports: exposed.into_iter().map(u32::from).collect(),
+        }
     };
-    tokio::task::spawn_blocking(check).await.map_err(|error| Status::internal(error.to_string()))
+    spawn_blocking(check).await.map_err(|error| Status::internal(error.to_string()))
 }

@@ -17,6 +17,7 @@ pub(crate) mod recover;
 pub(crate) mod refusals;
 pub(crate) mod resolve_release;
 mod revert;
+mod shared_folders;
 pub(crate) mod routing;
 pub(crate) mod runs;
 mod secrets;

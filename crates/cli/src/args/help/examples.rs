@@ -73,6 +73,7 @@ hosts configure limits.toml --service web
 hosts configure alerts.toml --remove
 hosts upgrade --dry-run
 hosts uninstall h3
+hosts requests --service web --min-status 400
 system push ./result --wait
 system rollback --wait
 system reboot --if-needed --wait

@@ -47,13 +47,14 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     let mut done =
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
     let differences = edits::differences(&edits);
+    let changed = changed_service_keys(&edits);
+    confirm_reload(&session, &edits, &changed, args).map_err(unchanged)?;
     if args.ssh.dry_run {
         done.details = [vec![format!("every host accepts this change of {name}")], differences].concat();
         return context.finish(&session::dry_run(done));
     }
     differences.iter().for_each(|line| session.progress(line));
     edits::apply(&session, &edits).await?;
-    let changed = changed_service_keys(&edits);
     let closed_ports = match affects_site(&edits, &name, &changed, args) {
         true => provision::setup::update(&mut session, &operator_name(None)).await?,
         false => Vec::new(),
@@ -190,6 +191,29 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
         }
         None => Ok(()),
     }
+}
+
+/// Warns before the hosts change, because Caddy must then follow them.
+fn confirm_reload(
+    session: &Session,
+    edits: &[Edit],
+    changed: &BTreeSet<(String, String)>,
+    args: &Configure,
+) -> Result<(), Failure> {
+    let has_site = |service: &str| {
+        edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
+    };
+    let of_sites =
+        changed.iter().filter(|(service, key)| SITE_KEYS.contains(&key.as_str()) && has_site(service));
+    let services: Vec<&str> = of_sites.map(|(service, _)| service.as_str()).collect();
+    if services.is_empty() {
+        return Ok(());
+    }
+    // A front host need not be among the selected ones. The update of the sites reports one that is unreachable.
+    let mut fronts: Vec<_> =
+        session.current_hosts().iter().filter_map(|it| session.inspect(&it.ssh, None).ok()).collect();
+    fronts.retain(|host| host.facts.caddy.sites().any(|site| services.contains(&site.service.as_str())));
+    provision::caddy::reload::confirm(session, &fronts, !args.ssh.dry_run)
 }
 
 /// Whether Caddy may need an update. That includes a change that an interrupted run has already made on the hosts.

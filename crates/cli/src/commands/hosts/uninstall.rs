@@ -178,8 +178,8 @@ fn keeps_majority(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(),
 fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
     let Target { name, host, is_current } = target;
     session.progress(&format!("{name}: uninstalling"));
-    let mut requests = host.facts.caddy.remove_sites();
-    requests.push(Request::Uninstall { deletes_data: args.delete_data });
+    provision::caddy::reload::remove_sites(session, host)?;
+    let requests = [Request::Uninstall { deletes_data: args.delete_data }];
     let report = session.run(&host.ssh, "uninstall", &requests)?;
     if *is_current {
         session.local.forget(Kind::Host, name)?;

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use config::FIRST_UNPRIVILEGED_PORT;
 
-use super::files::read;
+use super::{files::read, healthcheck::HealthCheck};
 
 /// The last stage of a Dockerfile.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +12,7 @@ pub(super) struct Dockerfile {
     pub(super) name: &'static str,
     pub(super) ports: Vec<u16>,
     pub(super) volumes: Vec<String>,
+    pub(super) health_check: Option<HealthCheck>,
     /// It has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
     /// Its command starts Thruster on the default port, 80, whatever it exposes.
@@ -70,8 +71,10 @@ impl Dockerfile {
                 ),
                 ("VOLUME", _) => {
                     let paths = words.iter().flat_map(|word| word.split(['[', ']', '"', ',']));
+                    let paths = paths.map(|path| expand(&variables, path).trim_end_matches('/'));
                     current.volumes.extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
                 }
+                ("HEALTHCHECK", _) => current.health_check = HealthCheck::parse(line),
                 ("CMD" | "ENTRYPOINT", _) => {
                     current.has_command = true;
                     current.starts_thruster = line.split([' ', '"', '/']).any(|word| word == "thrust")

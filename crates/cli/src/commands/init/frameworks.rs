@@ -16,6 +16,8 @@ const SYSTEM_PATH: &str = "/usr/local/bin:/usr/bin:/bin:/run/current-system/sw/b
 
 const SQLITE_NOTE: &str = "a release is read-only: if production uses SQLite, keep its file in a persistent folder, on a single host";
 
+const ASSETS_NOTE: &str = "pages can miss their scripts during a rollout: follow the guide \"Serve static assets during a rollout\"";
+
 const ELIXIR_COMMENT: &str = "\
 # Without distribution, several copies can run on a host. To turn it on, first make RELEASE_COOKIE a secret.
 # tmp is relative to the working directory, DEPLOYINATOR_ROOT.
@@ -53,6 +55,8 @@ fn rails(root: &Path) -> Option<Project> {
         .find_map(|(is_used, command)| is_used.then(|| Service::new(WORKER, words(command))));
     // Many projects keep database.yml out of their repository.
     let has_database = has_any(root, &["config/database.yml", "db/migrate"]);
+    let has_assets = root.join("app/assets").exists()
+        && ["propshaft", "sprockets", "sass-rails"].into_iter().any(|gem| mentions(root, "Gemfile", gem));
     let has_storage =
         root.join("config/storage.yml").exists() || mentions(root, "config/database.yml", "storage/");
     Some(Project {
@@ -66,8 +70,9 @@ fn rails(root: &Path) -> Option<Project> {
         environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
         services: [Service::new(WEB, words("bundle exec puma"))].into_iter().chain(worker).collect(),
         health_path: mentions(root, "config/routes.rb", "rails/health").then_some("/up"),
+        assets: has_assets.then_some("public/assets"),
         writable: vec!["log", "tmp", "tmp/pids"],
-        persistent: has_storage.then_some("storage").into_iter().collect(),
+        persistent: has_storage.then(|| "storage".into()).into_iter().collect(),
         ..Project::default()
     })
 }
@@ -94,6 +99,7 @@ fn django(root: &Path) -> Option<Project> {
         let module = production_settings(root, module).unwrap_or_else(|| module.to_owned());
         if mentions(root, &module_file(&module), "STATIC_ROOT") {
             project.notes.push("the release must contain the output of `manage.py collectstatic`".into());
+            project.notes.push(ASSETS_NOTE.into());
         }
         if mentions(root, &module_file(&module), "backends.sqlite3") {
             project.notes.push(SQLITE_NOTE.into());
@@ -174,10 +180,19 @@ fn laravel(root: &Path) -> Option<Project> {
         ],
         services: [Service::new(WEB, from_shell(command))].into_iter().chain(worker).collect(),
         health_path: mentions(root, "bootstrap/app.php", "health: '/up'").then_some("/up"),
+        assets: uses_vite(root).then_some("public/build"),
         writable: vec!["storage", "bootstrap/cache"],
-        persistent: vec!["storage/app"],
+        persistent: vec!["storage/app".into()],
         ..Project::default()
     })
+}
+
+/// Every new Laravel project has Vite's configuration, but one that is only an API never installs it.
+fn uses_vite(root: &Path) -> bool {
+    let config =
+        ["vite.config.js", "vite.config.ts", "vite.config.mjs"].into_iter().find_map(|file| read(root, file));
+    config.is_some_and(|config| !config.contains("buildDirectory") && !config.contains("outDir"))
+        && has_any(root, &["public/build", "package-lock.json", "yarn.lock", "pnpm-lock.yaml", "bun.lock"])
 }
 
 fn elixir(root: &Path) -> Option<Project> {
@@ -209,6 +224,7 @@ fn elixir(root: &Path) -> Option<Project> {
             "set what config/runtime.exs reads, such as PHX_HOST and the secret SECRET_KEY_BASE".into(),
         );
         notes.push("the release must contain its compiled assets".into());
+        notes.push(ASSETS_NOTE.into());
     }
     if mix.uses_ecto && mix.migration_module.is_none() {
         notes.push(format!("set migrate to a `bin/{name} eval` that runs Ecto's migrations"));
@@ -263,10 +279,9 @@ fn node(root: &Path, is_image: bool) -> Option<Project> {
     }
     if package["dependencies"]["next"].is_string() {
         project.writable.push(".next/cache");
-        // Only an image's writable folders start with their files. Elsewhere this would hide the built pages.
-        if is_image {
-            project.writable.push(".next/server");
-        } else {
+        project.notes.push(ASSETS_NOTE.into());
+        // A writable folder starts empty, which would hide the built pages.
+        if !is_image {
             project.notes.push("Next.js cannot save revalidated pages in the read-only .next/server: set experimental.isrFlushToDisk to false in its configuration, or push an image".into());
         }
     }

@@ -14,6 +14,8 @@ use super::{
 };
 
 pub(super) const WEB: &str = "web";
+/// Volumes in these folders hold no data.
+const TEMPORARY_FOLDERS: [&str; 7] = ["/tmp", "/var/tmp", "/run", "/var/run", "/dev", "/sys", "/proc"];
 
 /// The form in which a project is pushed.
 #[derive(Debug, Default)]
@@ -56,8 +58,12 @@ pub(super) struct Project {
     /// The web service is the first.
     pub(super) services: Vec<Service>,
     pub(super) health_path: Option<&'static str>,
+    /// The probe of the image, which replaces `health_path`.
+    pub(super) probe: Option<String>,
     pub(super) writable: Vec<&'static str>,
-    pub(super) persistent: Vec<&'static str>,
+    pub(super) persistent: Vec<String>,
+    /// Set only if the framework reads the folder at each request.
+    pub(super) assets: Option<&'static str>,
     pub(super) artifact: Artifact,
     /// The web service runs the image's own command.
     pub(super) keeps_cmd: bool,
@@ -208,7 +214,30 @@ impl Project {
         if !dockerfile.copies_manifest {
             self.notes.push(format!("add `COPY {} .` to the {name}, after its last WORKDIR", manifest::FILE));
         }
-        self.notes.push("an image is read-only, except for /tmp: list other folders under writable".into());
+        if let Some(check) = &dockerfile.health_check
+            && self.services.iter().any(|service| service.is_web)
+        {
+            self.probe = Some(check.probe(self.port));
+            self.notes.push(check.note(self.port).into());
+        }
+        self.writable.clear();
+        dockerfile.volumes.iter().for_each(|volume| self.add_volume(volume));
+    }
+
+    /// `push` warns of a volume that is left out here.
+    fn add_volume(&mut self, volume: &str) {
+        let path = Path::new(volume);
+        let is_plain = volume.chars().all(|it| it.is_ascii_alphanumeric() || "/-_.".contains(it))
+            && !volume.contains("..");
+        let is_listed =
+            self.persistent.iter().any(|known| path.ancestors().any(|outer| outer.ends_with(known)));
+        if !is_plain || is_listed || TEMPORARY_FOLDERS.iter().any(|folder| path.starts_with(folder)) {
+            return;
+        }
+        let is_inside =
+            |known: &Path| known.ancestors().any(|it| it.file_name().is_some() && path.ends_with(it));
+        self.persistent.retain(|known| !is_inside(Path::new(known)));
+        self.persistent.push(volume.to_owned());
     }
 
     /// A Procfile's commands replace the framework's usual ones.
@@ -240,12 +269,7 @@ impl Project {
     }
 
     fn add_storage_notes(&mut self, dockerfile: Option<&Dockerfile>) {
-        let volumes = dockerfile.map(|dockerfile| dockerfile.volumes.join(", ")).unwrap_or_default();
-        if !volumes.is_empty() {
-            let volumes = model::output::neutral(&volumes);
-            self.notes.push(format!("a VOLUME has no effect: list {volumes} under persistent or writable"));
-        }
-        if !volumes.is_empty() || !self.persistent.is_empty() {
+        if !self.persistent.is_empty() {
             self.notes.push("a persistent folder is not shared between hosts: with several, keep uploads in object storage, and data on a database server".into());
         }
         if dockerfile.is_none() && self.services.len() > 1 && !self.persistent.is_empty() {

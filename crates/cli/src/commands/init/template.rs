@@ -37,18 +37,26 @@ fn table(project: &Project, service: &Service) -> Vec<String> {
     } else {
         lines.push(command);
     }
+    if matches!(project.artifact, Artifact::Image) {
+        lines.push(
+            "container = {}    # as in Docker: each start gets a fresh copy of the image's files".to_owned(),
+        );
+    }
     if service.is_web {
         lines.push(format!("port = {}    # passed as PORT", project.port.unwrap_or(DEFAULT_PORT)));
-        lines.push(match project.health_path {
-            Some(path) => format!(r#"probe = {{ kind = "http", path = "{path}" }}"#),
-            None => TCP_PROBE.to_owned(),
+        lines.push(match (&project.probe, project.health_path) {
+            (Some(probe), _) => format!("probe = {probe}"),
+            (None, Some(path)) => format!(r#"probe = {{ kind = "http", path = "{path}" }}"#),
+            (None, None) => TCP_PROBE.to_owned(),
         });
+        lines.extend(project.assets.map(|folder| {
+            format!(r#"assets = "{folder}"    # old and new releases offer each other's files"#)
+        }));
     } else {
         lines.push(r#"soak = "15s"    # a new process must stay up this long"#.to_owned());
     }
     if !project.writable.is_empty() {
-        let start = if matches!(project.artifact, Artifact::Image) { "reset" } else { "empty" };
-        lines.push(format!("writable = {}    # {start} with each release", list(&project.writable)));
+        lines.push(format!("writable = {}    # empty with each release", list(&project.writable)));
     }
     if !project.persistent.is_empty() {
         lines.push(format!(

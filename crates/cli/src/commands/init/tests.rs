@@ -293,7 +293,7 @@ fn thruster_is_left_out_unless_it_has_a_port() {
 #[test]
 fn next_pages_are_writable_only_in_an_image() {
     let package = ("package.json", r#"{"dependencies": {"next": "14"}}"#);
-    assert_output(&[package, IMAGE], &[r#"writable = [".next/cache", ".next/server"]"#]);
+    assert_output(&[package, IMAGE], &["container = {}"]);
     assert_output(&[package], &[r#"writable = [".next/cache"]"#, "isrFlushToDisk"]);
 }
 
@@ -348,5 +348,46 @@ fn generic_names_get_a_random_suffix() {
         let first = name::derive(root, Some("my-app2"));
         assert!(first.starts_with("app-"), "{first}");
         assert_ne!(first, name::derive(root, Some("my-app2")));
+    }
+}
+
+#[test]
+fn healthcheck_becomes_the_probe() {
+    for (check, probe) in [
+        (
+            "--timeout=3s CMD curl -f http://localhost:5000/up || exit 1",
+            r#""http", path = "/up", timeout = "3s""#,
+        ),
+        (r#"CMD ["wget", "-q", "127.0.0.1:5000"]"#, r#""http", path = "/", timeout = "30s""#),
+        (
+            "--timeout=5m \\\n CMD curl \"http://localhost:${PORT:-80}/a\"",
+            r#""http", path = "/a", timeout = "60s""#,
+        ),
+        ("CMD curl http://localhost:9090/admin", r#"["curl", "http://localhost:9090/admin"]"#),
+        ("CMD curl localhost:5000 | grep ok", r#"["sh", "-c", "curl localhost:5000 | grep ok"]"#),
+        ("CMD curl -H Host:a localhost:5000", r#"["curl", "-H","#),
+        ("CMD true\nHEALTHCHECK NONE", r#"probe = { kind = "tcp" }"#),
+    ] {
+        assert_output(&[("Dockerfile", &format!("{}\nHEALTHCHECK {check}", IMAGE.1))], &[probe]);
+    }
+}
+
+#[test]
+fn volumes_with_data_become_persistent() {
+    let text = "FROM a\nENV DATA=/data\nVOLUME [\"/tmp\", \"/data/a\"]\nVOLUME $DATA /data/b/";
+    assert_output(&[("Dockerfile", text)], &[r#"persistent = ["/data"]"#]);
+}
+
+#[test]
+fn assets_are_set_only_where_the_key_is_enough() {
+    let rails = [RAILS[0], RAILS[1], ("Gemfile", "gem 'propshaft'"), ("app/assets/a.css", "")];
+    assert_output(&rails, &[r#"assets = "public/assets""#]);
+    let laravel =
+        [("artisan", ""), ("composer.json", "{}"), ("vite.config.js", ""), ("package-lock.json", "")];
+    assert_output(&laravel, &[r#"assets = "public/build""#]);
+    let next = [("package.json", r#"{"dependencies": {"next": "16"}}"#)];
+    assert_output(&next, &["Serve static assets"]);
+    for files in [&RAILS[..], &laravel[..3], &next, &[MANAGE]] {
+        assert!(!manifest(files).contains("assets"), "{files:?}");
     }
 }

@@ -8,7 +8,9 @@ use api::{
 };
 use model::{HostId, ServiceName, fleet::Operator};
 use provision::{
-    Request, Session, collect_all,
+    Request, Session,
+    caddy::reload,
+    collect_all,
     edits::{self, Edit},
     facts::Host,
     join,
@@ -51,6 +53,11 @@ impl ManagedHosts {
         let sites: BTreeSet<_> = sites.map(|site| (site.service, join(&site.domains))).collect();
         // An interrupted run may have deleted only the site's file.
         let reloads_caddy = !sites.is_empty() || hosts.iter().any(|host| host.facts.caddy.is_reload_due);
+        for host in &hosts {
+            if host.facts.caddy.sites().any(|site| plan.has_service(site.service.as_str())) {
+                reload::warn(&session, host);
+            }
+        }
         hosts.retain(|host| plan.has_host(host.name().as_str()));
         let edits = collect_all(hosts.into_iter().map(|host| without_services(host, plan)))?;
         edits::check(&session, &edits)?;
@@ -59,8 +66,9 @@ impl ManagedHosts {
 
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
         let lost = self.sites.iter().filter(|(service, _)| plan.leaves_fleet(service));
-        let mut effects: Vec<String> =
-            lost.map(|(_, domains)| format!("Caddy stops serving {domains}")).collect();
+        let mut effects: Vec<String> = lost
+            .map(|(_, domains)| format!("Caddy stops serving {domains}, and its access log is deleted"))
+            .collect();
         if self.reloads_caddy {
             effects.push("Caddy reloads, which closes the WebSockets of all its sites".to_owned());
         }

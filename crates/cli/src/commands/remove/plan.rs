@@ -48,8 +48,10 @@ impl<'a> Plan<'a> {
                 effects.extend(plan.effects_of(name, service));
             } else if let Err(unknown) = context.client.status(Some(name)).await {
                 // The fleet still knows a removed service. After the loss of its log, only a host's notice names it.
-                let command = format!(" remove {name} --host ");
-                plan.status.notices.iter().find(|notice| notice.text.contains(&command)).ok_or(unknown)?;
+                if !plan.has_notice(&plan.status, name) {
+                    let next = Some("list the services: `deployinator status`".to_owned());
+                    return Err(Failure { next, ..unknown.into() });
+                }
                 effects.push(format!(
                     "the fleet has no record of {name}, so this may delete the last copy of its secrets"
                 ));
@@ -62,7 +64,10 @@ impl<'a> Plan<'a> {
                 .into(),
         );
         effects.push(match args.delete_data {
-            true => "persistent folders are deleted permanently, unless another service uses them".into(),
+            true => format!(
+                "the persistent folders in {} are deleted permanently, unless another service uses them",
+                join(args.services.iter().map(|name| format!("data/{name}")))
+            ),
             false => "persistent folders are kept".into(),
         });
         plan.effects = effects;
@@ -83,6 +88,13 @@ impl<'a> Plan<'a> {
 
     pub(super) fn has_service(&self, service: &str) -> bool {
         self.args.services.iter().any(|it| it.as_str() == service)
+    }
+
+    /// Whether a selected host reports leftovers of the service.
+    pub(super) fn has_notice(&self, status: &StatusResponse, service: &ServiceName) -> bool {
+        let command = format!(" remove {service} --host ");
+        let notices = status.notices.iter().filter(|notice| notice.text.contains(&command));
+        notices.flat_map(|notice| &notice.hosts).any(|host| self.has_host(host))
     }
 
     /// Whether no host will be left for the service.

@@ -221,7 +221,8 @@ pub(crate) fn with_hosts(
     let found: Vec<ServiceName> = defined.iter().filter(has_hosts).cloned().collect();
     let (Some(first), true) = (defined.first(), found.is_empty()) else { return Ok(found) };
     let defined: Vec<&str> = defined.iter().map(ServiceName::as_str).collect();
-    let known: Vec<&str> = status.services.iter().map(|it| it.service.as_str()).collect();
+    let known: Vec<&str> =
+        status.services.iter().filter(|it| !it.hosts.is_empty()).map(|it| it.service.as_str()).collect();
     let text = format!(
         "{} defines {}, but the fleet has {}",
         manifest::FILE,

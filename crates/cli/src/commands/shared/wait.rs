@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_phase};
 
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without `--timeout`, how long to wait while the fleet is unavailable.
 pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.

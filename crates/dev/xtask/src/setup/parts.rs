@@ -114,7 +114,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "images",
-        about: "runc, skopeo, umoci, a registry and BusyBox, for the tests of container images (`cargo verify --only images`)",
+        about: "runc, skopeo, umoci, a registry, BusyBox and four common servers, for the tests of container images (`cargo verify --only images`)",
         packages: &[
             "runc",
             "skopeo",
@@ -127,8 +127,19 @@ pub(super) const PARTS: [Part; 13] = [
             "curl",
             "binutils",
             "openssh-client",
+            "nginx",
+            "libapache2-mod-php",
+            "redis-tools",
+            "postgresql",
+            "gosu",
         ],
         programs: &[
+            "/usr/sbin/nginx",
+            "/usr/sbin/apache2",
+            "php",
+            "redis-cli",
+            "/usr/bin/pg_ctlcluster",
+            "/usr/sbin/gosu",
             "runc",
             "skopeo",
             "umoci",

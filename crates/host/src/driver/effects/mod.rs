@@ -10,17 +10,19 @@ use model::{
 use ports::{
     Fault, ProbeSpec,
     fault::Chain,
-    supervisor::{Observation, Readiness, SupervisorError},
+    supervisor::{Observation, Process, Readiness, SupervisorError},
 };
 use tokio::time::timeout;
 
 use super::{convert, launch::Purpose, world::World};
-use crate::clock;
+use crate::{checks::open_ports, clock};
 
 /// Timeout for one call to the balancer, including its retries.
 const BALANCER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for one call to the keeper, in addition to the grace period of a stop.
 const KEEPER_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for finding out where a service listens, which delays the result of a failed probe.
+const LISTENERS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for one attempt to stage a release.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -62,7 +64,10 @@ impl World {
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::PrestartCheck { ticket, releases, first, .. } => {
-                Event::PrestartChecked { ticket, outlook: self.look_ahead(releases, first).await }
+                let unshared = self.assets_obstacles(&releases).await;
+                let mut outlook = self.look_ahead(releases, first).await;
+                outlook.releases = unshared.into_iter().chain(outlook.releases).collect();
+                Event::PrestartChecked { ticket, outlook }
             }
             Effect::Leave { ticket, next } => {
                 if let Some(next) = next {
@@ -123,7 +128,10 @@ impl World {
             with_timeout(STAGE_TIMEOUT, "stage the release", self.store.stage(release, &progress)).await;
         self.staging.end();
         result?;
-        if release.id.is_image() { self.prepare_image(release).await } else { Ok(()) }
+        self.prepare_staged(release).await?;
+        // During a change, the host reports the release without a prestart check.
+        self.share_assets(None).await;
+        Ok(())
     }
 
     async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
@@ -181,7 +189,29 @@ impl World {
         }
         let Some((prober, spec)) = &prober else { return Ok(()) };
         self.check_responder()?;
-        prober.probe(spec, self.address).await.map_err(|failure| convert::miss(failure, &self.mask()))
+        let Err(failure) = prober.probe(spec, self.address).await else { return Ok(()) };
+        let mut error = convert::miss(failure, &self.mask());
+        if let ProbeError::Service(why) = &mut error
+            && running.is_some_and(|(release, _)| release.id.is_image())
+            && let Ok(Some(found)) = timeout(LISTENERS_TIMEOUT, self.listens_elsewhere()).await
+        {
+            *why = format!("{why}; {found}");
+        }
+        Err(error)
+    }
+
+    /// Describes the first selected instance that listens, but not at its own address.
+    async fn listens_elsewhere(&self) -> Option<String> {
+        let seen = self.supervisor.observe().await.ok()?;
+        let processes = self.selected.of(seen.of(self.site.side).processes());
+        let instances: Vec<_> = processes
+            .filter_map(|(number, process)| match process {
+                Process::Running { pid, .. } => Some((*pid, *self.site.addresses.get(number)?)),
+                Process::Stopped | Process::Exited { .. } => None,
+            })
+            .collect();
+        let find = move || instances.into_iter().find_map(|(pid, at)| open_ports::listens_elsewhere(pid, at));
+        tokio::task::spawn_blocking(find).await.ok()?
     }
 
     /// Sends each instance's readiness to the check responder, which cannot see `READY=1` notifications itself.

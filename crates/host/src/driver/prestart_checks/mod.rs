@@ -19,8 +19,9 @@ use tokio::time::timeout;
 
 use super::world::World;
 use crate::{
-    checks::{self, EntryPoints, Listener, variable},
+    checks::{self, Listener, variable},
     metadata_firewall,
+    resolved::Resolver,
 };
 
 /// Timeout for the checks. A hung file system or user database is not an obstacle, and does not block a rollout.
@@ -47,35 +48,25 @@ impl World {
         let Ok(guard) = Arc::clone(&self.site.check_running).try_lock_owned() else {
             return PrestartResult::default();
         };
-        let (programs, variables) = (self.programs.clone(), self.environment.clone());
-        let (directories, listens) = (self.site.directories.clone(), self.listens());
-        let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
-        let release_variables = self.site.release_variables.clone();
-        let (definitions, images) = (self.definitions.clone(), self.images());
+        let listens = self.listens();
         let assigned = self.site.assignments.borrow().clone();
         let world = self.clone();
         let check = move || {
             let _guard = guard;
+            let resolver = world.resolver();
+            let Resolver { programs, directories, release_variables, .. } = &resolver;
             // The keeper may restart the service with newer values.
-            masks.with(&programs.environment_files);
-            let taken =
-                if listens { foreign_listeners(&untried, first, keepers.as_deref()) } else { Vec::new() };
+            world.masks.with(&programs.environment_files);
+            let taken = if listens {
+                foreign_listeners(&untried, first, world.site.keepers.as_deref())
+            } else {
+                Vec::new()
+            };
             let taken = taken.first().map(checks::taken);
-            let host =
-                checks::check_host(&programs, &directories).and(checks::check_directories(&directories));
+            let host = checks::check_host(programs, directories).and(checks::check_directories(directories));
             let of_release = |release: Release| {
-                let root = directories.releases.join(release.id.as_str());
-                let definition = definitions.of(&release).unwrap_or_default();
-                let found = match images.as_ref().filter(|_| release.id.is_image()) {
-                    Some(images) => {
-                        let variables = (&variables, &release_variables);
-                        checks::check_image(images, &programs, variables, (&release, &root), &definition)
-                    }
-                    None => {
-                        let entry_points = EntryPoints::of(&release, &definition);
-                        checks::check_release(&programs, &variables, &release_variables, &root, &entry_points)
-                    }
-                };
+                let root = resolver.staged(&release);
+                let found = checks::check_release(&resolver, &release, &root, release.migrates);
                 // A release that completed under older agents stays usable.
                 let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
                 let matches = || {
@@ -86,7 +77,11 @@ impl World {
                 let mismatch = is_new.then(|| matches().err()).flatten();
                 let obstacle = mismatch
                     .or(found.obstacles.into_iter().next())
-                    .or_else(|| definitions.obstacle(&release))
+                    .or_else(|| world.definitions.obstacle(&release))
+                    // A taken inner port must not block a restart or a rollback.
+                    .or_else(|| {
+                        is_new.then(|| world.definitions.exposed_port_obstacle(&release, &root)).flatten()
+                    })
                     .or_else(|| world.space_obstacle(&release, is_new))?;
                 Some((release.id, obstacle))
             };
@@ -108,7 +103,7 @@ impl World {
     /// The disk reserve is for restarts and rollbacks. It covers neither a new release nor the creation of a mirror.
     fn space_obstacle(&self, release: &Release, is_new: bool) -> Option<String> {
         let is_current = self.definitions.front().is_some_and(|(current, _)| current.id == release.id);
-        if is_current || (!is_new && self.root_of(release).exists()) {
+        if is_current || (!is_new && self.resolver().root(release).exists()) {
             return None;
         }
         checks::needs_reserve(&self.site.directories.state)

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{Backend, FrontSite};
+use super::{Backend, FrontSite, features};
 use crate::{caddy::SITES_DIR, join};
 
 /// Otherwise Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another host.
@@ -25,7 +25,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
         r#"{first_line}
 # "deployinator setup" rewrites this file.
 {domains} {{
-{tls}{BUFFER_SMALL_BODIES}{proxy}
+{tls}{features}{BUFFER_SMALL_BODIES}{proxy}
 	handle_errors {{
 		method GET
 		rewrite * /{page}
@@ -44,12 +44,13 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
 "#,
         first_line = site.site.first_line(),
         domains = join(&site.site.domains),
-        proxy = proxy(&site.backends, is_recent),
+        features = features::in_site(site, is_recent),
+        proxy = proxy(&site.backends, features::in_proxy(&site.site), is_recent),
         page = site.site.page_file(),
     )
 }
 
-fn proxy(backends: &[Backend], is_recent: bool) -> String {
+fn proxy(backends: &[Backend], headers: &str, is_recent: bool) -> String {
     let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
     let (mut upstreams, mut names) = (Vec::new(), Vec::new());
     for Backend { ip, ports, .. } in backends {
@@ -81,7 +82,7 @@ fn proxy(backends: &[Backend], is_recent: bool) -> String {
 		health_uri /
 		health_port {}
 		health_interval {}ms
-{naming}		lb_try_duration 3s
+{naming}{headers}		lb_try_duration 3s
 		transport http {{
 			dial_timeout 1s
 			keepalive 1s

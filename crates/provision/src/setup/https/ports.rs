@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use api::{Exit, Failure, v1::StatusResponse};
 
 use super::{Backend, Front, FrontSite};
-use crate::{Report, Request, Session, facts::Host, join, setup::plan::Findings};
+use crate::{Report, Request, Session, facts::Host, join, options::Destination, setup::plan::Findings};
 
 /// Refuses a closed port of a new site, front host or host, and warns of other closed ports.
 pub(in crate::setup) fn check(
@@ -17,6 +17,7 @@ pub(in crate::setup) fn check(
     let from = front.host.name();
     for site in &front.sites {
         let service = &site.site.service;
+        check_peers(session, front, site, findings)?;
         let is_rolling = status.service(service.as_str()).is_some_and(|it| it.active.is_some());
         let closed = closed_ports(session, &front.host, site, is_rolling)?;
         let Some((first, _)) = closed.first() else { continue };
@@ -30,8 +31,7 @@ pub(in crate::setup) fn check(
         );
         let is_optional = |(backend, port): &(&Backend, u16)| backend.optional.contains(port);
         if !closed.iter().all(is_optional) {
-            let is_new_front = front.host.facts.caddy.site(service).is_none();
-            if site.is_new || is_new_front || closed.iter().any(|it| it.0.is_new && !is_optional(it)) {
+            if site.is_new || front.gains(site) || closed.iter().any(|it| it.0.is_new && !is_optional(it)) {
                 return Err(Failure::new(
                     Exit::Rejected,
                     text,
@@ -49,6 +49,40 @@ pub(in crate::setup) fn check(
             ));
             findings.without_beside.insert(service.clone());
         }
+    }
+    Ok(())
+}
+
+/// Tests the port to which a front host forwards ACME challenges.
+fn check_peers(
+    session: &Session,
+    front: &Front,
+    site: &FrontSite,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let from = front.host.name();
+    for peer in &site.peers {
+        let report = connect(session, &front.host, &[peer.address])?;
+        let is_refused = report.lists("refused", &peer.address);
+        let is_closed = report.lists("blocked", &peer.address)
+            || (is_refused && peer.is_listening)
+            || (is_refused
+                && peer.is_new
+                && !rejected(session, &front.host, &peer.ssh, vec![peer.address])?.is_empty());
+        if !is_closed {
+            continue;
+        }
+        let to = &peer.host;
+        let text = format!(
+            "Caddy on {from} cannot reach {}, so it cannot forward the CA's challenges to {to}",
+            peer.address
+        );
+        let allow = format!("allow TCP port 80 from {from} on {to}");
+        if peer.is_new || front.gains(site) {
+            let next = format!("{allow}; then run the same command again");
+            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        }
+        findings.closed_ports.push(format!("{text}, whose certificate may expire: {allow}"));
     }
     Ok(())
 }
@@ -75,7 +109,7 @@ fn closed_ports<'a>(
             backend.addresses().filter(|it| report.lists("refused", it) && needs_test(it.port())).collect();
         let blocked = backend.addresses().filter(|it| report.lists("blocked", it));
         closed.extend(
-            blocked.chain(rejected(session, front, backend, refused)?).map(|it| (backend, it.port())),
+            blocked.chain(rejected(session, front, &backend.ssh, refused)?).map(|it| (backend, it.port())),
         );
     }
     Ok(closed)
@@ -85,16 +119,15 @@ fn closed_ports<'a>(
 fn rejected(
     session: &Session,
     front: &Host,
-    backend: &Backend,
+    target: &Destination,
     mut refused: Vec<SocketAddr>,
 ) -> Result<Vec<SocketAddr>, Failure> {
     if refused.is_empty() {
         return Ok(refused);
     }
-    session.run(&backend.ssh, "listen on the service's ports", &[Request::Listen(&refused)])?;
+    session.run(target, "listen on the service's ports", &[Request::Listen(&refused)])?;
     let report = connect(session, front, &refused);
-    let stopped =
-        session.run(&backend.ssh, "close the service's ports", &[Request::StopListening(&refused)])?;
+    let stopped = session.run(target, "close the service's ports", &[Request::StopListening(&refused)])?;
     let report = report?;
     refused.retain(|it| stopped.lists("listened", it) && report.lists("refused", it));
     Ok(refused)

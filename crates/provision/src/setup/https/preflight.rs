@@ -34,6 +34,13 @@ pub(in crate::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<St
             return Err(host.refusal(&format!("it has no caddy.service that runs {CADDYFILE}"), next));
         }
     }
+    if caddy.version.is_some() && caddy.restart == "no" && !caddy.needs_drop_in() {
+        warnings.push(
+            "its Caddy stays down after a crash: add `Restart=on-failure` to the [Service] section with \
+             `systemctl edit caddy`"
+                .to_owned(),
+        );
+    }
     let private = format!(
         "put `admin unix//run/caddy/admin.sock` into the global options of {CADDYFILE}, add `RuntimeDirectory=caddy` to \
          the [Service] section with `systemctl edit caddy`, and restart Caddy"

@@ -1,10 +1,11 @@
-//! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the front host.
+//! Reads the HTTPS options, checks the domains' DNS and ports from this machine, and chooses the front hosts.
 
 use std::{collections::BTreeSet, fs::File, io::Read as _, net::IpAddr, path::Path};
 
 use api::{Exit, Failure};
 use model::{HostId, ServiceName};
 
+use super::check_departure;
 use crate::{
     Session,
     facts::Host,
@@ -20,10 +21,13 @@ const FILE_LIMIT_BYTES: usize = 1 << 20;
 pub(in crate::setup) struct SiteRequest {
     /// The service that `--port` and the HTTPS options are about.
     pub(in crate::setup) service: Option<ServiceName>,
-    /// The host that is to serve `--domain`.
-    pub(in crate::setup) front: Option<HostId>,
+    /// The hosts that `--domain` or `--front` asks to serve the site.
+    pub(in crate::setup) fronts: Vec<HostId>,
+    /// Warnings about visitors who may still reach a host of `--no-front`.
+    pub(in crate::setup) doubts: Vec<String>,
     pub(in crate::setup) page: Option<String>,
     pub(in crate::setup) acme_root: Option<String>,
+    pub(in crate::setup) directives: Option<String>,
 }
 
 impl SiteRequest {
@@ -34,6 +38,7 @@ impl SiteRequest {
     ) -> Result<Self, Failure> {
         let options = &args.https;
         let page = options.maintenance_page.as_deref().map(read).transpose()?;
+        let directives = options.features.directives.as_deref().map(read).transpose()?;
         let acme_root = options.acme_root.as_deref().map(read).transpose()?;
         if acme_root
             .as_ref()
@@ -46,15 +51,49 @@ impl SiteRequest {
                 Some("name the root certificate of the ACME server"),
             ));
         }
-        let is_needed =
-            !options.domains.is_empty() || options.no_domain || page.is_some() || args.port.is_some();
+        let is_requested = !options.domains.is_empty() || !options.fronts.is_empty();
+        let is_needed = is_requested
+            || !options.dropped_fronts.is_empty()
+            || options.no_domain
+            || page.is_some()
+            || !options.features.is_empty()
+            || args.port.is_some();
         let service = is_needed.then(|| service(args, hosts)).transpose()?;
-        let front = match service.as_ref().filter(|_| !options.domains.is_empty()) {
-            Some(service) => Some(choose_front(session, args, hosts, service).await?),
-            None => None,
-        };
-        Ok(Self { service, front, page, acme_root })
+        let mut fronts = Vec::new();
+        let mut doubts = Vec::new();
+        if let Some(service) = &service {
+            check_front_options(args, hosts, service)?;
+            confirm_default_ca(session, args, hosts, service)?;
+            doubts = check_dropped_fronts(session, args, hosts, service).await?;
+            if is_requested {
+                fronts = choose_fronts(session, args, hosts, service).await?;
+            }
+        }
+        Ok(Self { service, fronts, doubts, page, acme_root, directives })
     }
+}
+
+/// A new site does not inherit another one's CA, which may be a private one or one for tests.
+fn confirm_default_ca(
+    session: &Session,
+    args: &Setup,
+    hosts: &[Host],
+    service: &ServiceName,
+) -> Result<(), Failure> {
+    let sites = || hosts.iter().flat_map(|host| host.facts.caddy.sites());
+    let is_new = !args.https.domains.is_empty() && sites().all(|site| site.service != *service);
+    if !is_new || args.https.acme_directory.is_some() {
+        return Ok(());
+    }
+    let Some((directory, other)) = sites().find_map(|site| Some((site.acme_directory.clone()?, site))) else {
+        return Ok(());
+    };
+    let root = if other.has_acme_root { " --acme-root FILE" } else { "" };
+    session.warn(&format!(
+        "{service} gets its certificate from Let's Encrypt, unlike {}. For the same CA, add `--acme-directory {directory}{root}`",
+        other.service
+    ));
+    if args.ssh.dry_run { Ok(()) } else { session.frontend.confirm("use Let's Encrypt") }
 }
 
 fn read(file: &Path) -> Result<String, Failure> {
@@ -95,48 +134,86 @@ fn service(args: &Setup, hosts: &[Host]) -> Result<ServiceName, Failure> {
     }
 }
 
-async fn choose_front(
+fn check_front_options(args: &Setup, hosts: &[Host], service: &ServiceName) -> Result<(), Failure> {
+    let options = &args.https;
+    let has_domain =
+        !options.domains.is_empty() || hosts.iter().any(|host| host.facts.caddy.site(service).is_some());
+    for (flag, names) in [("--front", &options.fronts), ("--no-front", &options.dropped_fronts)] {
+        if let Some(name) = names.iter().find(|name| hosts.iter().all(|host| host.name() != **name)) {
+            let text = format!("{flag} names no host of the fleet: {name}");
+            let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
+            return Err(Failure::new(Exit::Usage, text, Some(&next)));
+        }
+        if !names.is_empty() && !has_domain {
+            let text = format!("{flag} needs a site, and no host serves a domain of {service}");
+            return Err(Failure::new(Exit::Usage, text, Some("add `--domain DOMAIN`")));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the warnings. A host without the site is no error, so that an interrupted run can be repeated.
+async fn check_dropped_fronts(
     session: &Session,
     args: &Setup,
     hosts: &[Host],
     service: &ServiceName,
-) -> Result<HostId, Failure> {
+) -> Result<Vec<String>, Failure> {
+    let (dropped, others): (Vec<Host>, Vec<Host>) =
+        hosts.iter().cloned().partition(|host| args.https.dropped_fronts.contains(&host.name()));
+    let mut warnings = Vec::new();
+    for host in &dropped {
+        match host.facts.caddy.site(service) {
+            Some(site) => warnings.extend(check_departure(session, host, &site, &others).await?),
+            None => session.warn(&format!("{} is not a front host of {service}", host.name())),
+        }
+    }
+    Ok(warnings)
+}
+
+async fn choose_fronts(
+    session: &Session,
+    args: &Setup,
+    hosts: &[Host],
+    service: &ServiceName,
+) -> Result<Vec<HostId>, Failure> {
+    let options = &args.https;
+    let earlier = hosts.iter().find_map(|host| host.facts.caddy.site(service));
+    let domains = options.domains_or(earlier.as_ref());
     let mut resolved = Vec::new();
-    for domain in &args.https.domains {
+    for domain in &domains {
         resolved.push((domain, resolve(&domain.to_string()).await));
     }
-    let earlier = hosts.iter().find_map(|host| host.facts.caddy.site(service));
-    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !args.https.domains.contains(it))
-    {
+    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !domains.contains(it)) {
         session.warn(&format!("https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"));
     }
     let mut candidates = Vec::new();
-    for host in hosts {
+    for host in hosts.iter().filter(|host| !options.dropped_fronts.contains(&host.name())) {
         candidates.push((host, session.addresses(host).await));
     }
-    let is_target =
-        |addresses: &BTreeSet<IpAddr>| resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
-    // Among equals, the first host wins.
-    let rank = |(host, addresses): &&(&Host, BTreeSet<IpAddr>)| {
-        let is_front = host.facts.caddy.site(service).is_some();
-        let runs_it =
-            host.facts.files.services().contains(service.as_str()) || args.hosts.contains(&host.ssh);
-        (!is_front, !is_target(addresses), !runs_it)
-    };
-    let (front, addresses) = match &args.https.front {
-        Some(name) => candidates.iter().find(|(host, _)| host.name() == *name),
-        None => candidates.iter().min_by_key(rank),
+    let is_front =
+        |host: &Host| host.facts.caddy.site(service).is_some() || options.fronts.contains(&host.name());
+    let mut fronts: Vec<_> = candidates.iter().filter(|(host, _)| is_front(host)).collect();
+    if fronts.is_empty() {
+        // Among equals, the first host wins.
+        let best = candidates.iter().min_by_key(|(host, addresses)| {
+            let is_target = resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
+            let runs_it =
+                host.facts.files.services().contains(service.as_str()) || args.hosts.contains(&host.ssh);
+            (!is_target, !runs_it)
+        });
+        fronts.push(best.ok_or_else(|| {
+            Failure::new(Exit::Usage, "--no-front leaves no host for the site", Some("omit it"))
+        })?);
     }
-    .ok_or_else(|| {
-        let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
-        Failure::new(Exit::Usage, "--front names no host of the fleet", Some(&next))
-    })?;
+    let names: Vec<HostId> = fronts.iter().map(|(host, _)| host.name()).collect();
+    let addresses = fronts.iter().flat_map(|(_, addresses)| addresses).copied().collect();
     let earlier = || earlier?.acme_directory;
-    let has_own_ca = args.https.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
+    let has_own_ca = options.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {
-        check_domain(session, domain, found, (front, addresses), has_own_ca)?;
+        check_domain(session, domain, found, (&names, &addresses), has_own_ca)?;
     }
-    Ok(front.name())
+    Ok(if options.fronts.is_empty() { names } else { options.fronts.clone() })
 }
 
 /// `has_own_ca`: a private CA may see DNS records that this machine does not.
@@ -144,10 +221,10 @@ fn check_domain(
     session: &Session,
     domain: &Domain,
     found: &BTreeSet<IpAddr>,
-    (front, own): (&Host, &BTreeSet<IpAddr>),
+    (fronts, own): (&[HostId], &BTreeSet<IpAddr>),
     has_own_ca: bool,
 ) -> Result<(), Failure> {
-    let name = front.name();
+    let name = fronts.iter().map(HostId::as_str).collect::<Vec<_>>().join(" or ");
     if found.is_empty() {
         let text = format!("{domain} has no address in DNS");
         if has_own_ca {
@@ -162,8 +239,10 @@ fn check_domain(
     // Behind NAT or a floating address, the host does not know its public address.
     let foreign: Vec<_> = found.difference(own).collect();
     if !foreign.is_empty() {
+        let lack =
+            if fronts.len() == 1 { format!("{name} does not have") } else { "no front host has".to_owned() };
         session.warn(&format!(
-            "{domain} points to {}, which {name} does not have. Unless that is forwarded to {name}, visitors and the CA \
+            "{domain} points to {}, which {lack}. Unless that is forwarded to {name}, visitors and the CA \
              will not reach Caddy",
             join(foreign)
         ));

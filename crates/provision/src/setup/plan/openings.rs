@@ -11,7 +11,7 @@ use crate::{
     firewall::{Firewall, Opening, Path},
     join,
     network::is_shared,
-    setup::https::{Backend, CADDY_PORTS, Front, FrontSite},
+    setup::https::{Backend, CADDY_PORTS, Front, FrontSite, HTTP_PORT},
 };
 
 /// A connection that the fleet needs.
@@ -40,10 +40,12 @@ impl Planner<'_> {
         for Need { port, path, rule_source } in needs.filter(|need| !firewall.admits(need.port, need.path)) {
             // A narrower rule for visitors may be meant, as for a CDN.
             let is_limited = path.from.is_none() && firewall.has_rule_for(port);
+            let zone = firewall.zone(path).cloned();
+            let opens_to_all = ports.get(&(None, zone.clone())).is_some_and(|open| open.contains(&port));
             if firewall.forbids(port, path) {
                 forbidden.insert(port);
-            } else if !is_limited {
-                ports.entry((rule_source, firewall.zone(path).cloned())).or_default().insert(port);
+            } else if !is_limited && !opens_to_all {
+                ports.entry((rule_source, zone)).or_default().insert(port);
             }
         }
         (ports.into_iter().map(|((from, zone), ports)| Opening { ports, from, zone }).collect(), forbidden)
@@ -125,9 +127,16 @@ impl Planner<'_> {
 fn site_needs<'a>(plan: &'a HostPlan, inventory: &Inventory, fronts: &[Front]) -> Vec<Need<'a>> {
     let facts = &plan.host.facts;
     let mut needs = Vec::new();
-    if fronts.iter().any(|front| front.host.name() == plan.host.name() && !front.sites.is_empty()) {
-        let path = path(facts, None, public_address(plan));
-        needs.extend(CADDY_PORTS.map(|port| Need { port, path, rule_source: None }));
+    if let Some(front) =
+        fronts.iter().find(|front| front.host.name() == plan.host.name() && !front.sites.is_empty())
+    {
+        let visitors = path(facts, None, public_address(plan));
+        needs.extend(CADDY_PORTS.map(|port| Need { port, path: visitors, rule_source: None }));
+        for peer in front.sites.iter().flat_map(|site| &site.peers) {
+            let from = Some(peer.address.ip());
+            let path = path(facts, from, plan.settings.agent.advertise.ip());
+            needs.push(Need { port: HTTP_PORT, path, rule_source: from });
+        }
     }
     for (front, _, backend) in sites_of(plan, fronts) {
         let from = inventory.iter().find(|(name, _)| *name == front.host.name() && *name != backend.host);

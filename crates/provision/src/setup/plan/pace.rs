@@ -63,7 +63,7 @@ impl Planner<'_> {
             }
         }
         let fast = services().filter(|(name, service)| {
-            let gets_site = self.https.front.is_some() && self.https.service.as_ref() == Some(name);
+            let gets_site = !self.https.fronts.is_empty() && self.https.service.as_ref() == Some(name);
             let has_own_policy = self
                 .status
                 .service(name.as_str())

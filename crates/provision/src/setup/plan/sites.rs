@@ -6,9 +6,9 @@ use api::{Exit, Failure};
 use config::{Balancer, Service};
 use model::{HostId, ServiceName};
 
-use super::{Draft, Host, HostPlan, Planner, pace};
+use super::{Draft, Host, HostPlan, Planner, fronts::peers, pace};
 use crate::{
-    caddy::Site,
+    caddy::{Features, Site},
     facts::version_number,
     files::{ConfigFiles, service_key},
     options::DEFAULT_ACME,
@@ -21,8 +21,8 @@ const BESIDE_OFFSET: usize = 100;
 
 /// A site after this run, and the hosts whose Caddy serves it.
 pub(super) struct Wanted<'a> {
-    site: Site,
-    fronts: Vec<&'a Host>,
+    pub(super) site: Site,
+    pub(super) fronts: Vec<&'a Host>,
 }
 
 fn check_domains(other: &Site, wanted: &[crate::options::Domain]) -> Result<(), Failure> {
@@ -51,15 +51,13 @@ impl Planner<'_> {
         let (Some(service), options) = (&self.https.service, &self.args.https) else {
             return Ok(sites.into_values().collect());
         };
+        let changes_site = options.maintenance_page.is_some() || !options.features.is_empty();
         let is_known = sites.contains_key(service)
             || self.hosts.iter().any(|host| host.facts.files.services().contains(service.as_str()));
-        if let Some(front) = self.hosts.iter().find(|host| Some(host.name()) == self.https.front) {
-            let (old, mut fronts) =
-                sites.remove(service).map(|old| (Some(old.site), old.fronts)).unwrap_or_default();
-            if fronts.iter().all(|known| known.name() != front.name()) {
-                fronts.push(front);
-            }
-            let mut domains = options.domains.clone();
+        let fronts = self.front_hosts(service)?;
+        if !self.https.fronts.is_empty() {
+            let old = sites.remove(service).map(|old| old.site);
+            let mut domains = options.domains_or(old.as_ref());
             let mut seen = BTreeSet::new();
             domains.retain(|domain| seen.insert(domain.clone()));
             for other in sites
@@ -73,25 +71,36 @@ impl Planner<'_> {
                 (Some(directory), _) => (Some(directory.to_owned()), options.acme_root.is_some()),
                 (None, Some(old)) => (old.acme_directory.clone(), old.has_acme_root),
             };
+            let features = old.as_ref().map_or_else(Features::of_new_site, |old| old.features.clone());
             let ports = old.map(|old| old.ports).unwrap_or_default();
-            let site = Site { service: service.clone(), domains, acme_directory, has_acme_root, ports };
+            let site = Site {
+                service: service.clone(),
+                domains,
+                acme_directory,
+                has_acme_root,
+                ports,
+                features,
+                forwards_challenges: fronts.len() > 1,
+            };
             sites.insert(service.clone(), Wanted { site, fronts });
         } else if options.no_domain {
             // A missing site is no error, so that an interrupted run can be repeated.
             sites.remove(service);
-        } else if options.maintenance_page.is_some() && is_known && !sites.contains_key(service) {
+        } else if let Some(wanted) = sites.get_mut(service) {
+            wanted.fronts = fronts;
+        } else if changes_site && is_known {
             return Err(Failure::new(
                 Exit::Rejected,
                 format!("{service} has no domain"),
                 Some("add `--domain DOMAIN`"),
             ));
         }
-        if !is_known
-            && self.https.front.is_none()
-            && (options.no_domain || options.maintenance_page.is_some())
-        {
+        if !is_known && self.https.fronts.is_empty() && (options.no_domain || changes_site) {
             let next = "list the services: `deployinator hosts list`";
             return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(next)));
+        }
+        if let Some(wanted) = sites.get_mut(service) {
+            wanted.site.change_features(&options.features)?;
         }
         Ok(sites.into_values().collect())
     }
@@ -112,7 +121,7 @@ impl Planner<'_> {
             let mut members: Vec<_> =
                 drafts.iter_mut().filter(|it| it.files.services().contains(service.as_str())).collect();
             if members.is_empty()
-                && self.https.front.is_some()
+                && !self.https.fronts.is_empty()
                 && self.https.service.as_ref() == Some(service)
             {
                 let next = format!(
@@ -299,6 +308,8 @@ port = {port}
                 fronts.push(front);
             }
         }
+        // A new front host asks for its certificate at once, so the others must already forward its challenges.
+        fronts.sort_by_key(|front| front.sites.iter().any(|site| front.gains(site)));
         Ok(fronts)
     }
 
@@ -354,7 +365,10 @@ port = {port}
             page: asset(&self.https.page, wanted.site.page_file()),
             acme_root: asset(&self.https.acme_root, wanted.site.root_file())
                 .filter(|_| wanted.site.has_acme_root),
-            is_requested: is_named && self.https.front.as_ref() == Some(front),
+            directives: asset(&self.https.directives, wanted.site.directives_file())
+                .filter(|_| wanted.site.features.has_directives),
+            is_requested: is_named && self.https.fronts.contains(front),
+            peers: peers(wanted, front, plans),
             is_new: self.is_new_site(name),
             backends,
         }

@@ -4,6 +4,7 @@ use clap::Parser;
 use super::*;
 use crate::{facts::Facts, programs::Build};
 
+mod fronts;
 mod network;
 mod sites;
 
@@ -63,11 +64,10 @@ impl Fleet {
         let args = Arguments::parse_from(line.split_whitespace()).setup;
         let https = https::SiteRequest {
             service: args.service.first().cloned(),
-            front: args
-                .https
-                .domains
-                .first()
-                .map(|_| args.https.front.clone().unwrap_or(self.hosts[0].name())),
+            fronts: match args.https.fronts.is_empty() && !args.https.domains.is_empty() {
+                true => vec![self.hosts[0].name()],
+                false => args.https.fronts.clone(),
+            },
             ..https::SiteRequest::default()
         };
         Planner {

@@ -171,3 +171,25 @@ fn a_drain_waits_for_a_stalled_balancer_despite_fast_checks() {
     assert_eq!(run.draining(5.6), Progress::Falling);
     assert!(matches!(run.draining(9.0), Progress::Refused(_)));
 }
+
+#[test]
+fn returning_balancer_does_not_undo_a_join() {
+    let mut run = Run::new();
+    run.checks(2, false, &[0.]);
+    run.checkers.restart(PORT);
+    run.checks(1, true, &[6., 7., 8., 9.]);
+    assert_eq!(run.admitted(9.), Progress::InService);
+    run.checks(2, true, &[9.5]);
+    assert_eq!(run.admitted(9.5), Progress::InService);
+}
+
+#[test]
+fn returning_balancer_is_drained_again() {
+    let mut run = Run::new();
+    run.checks(2, false, &[0., 1., 2.]);
+    run.checks(1, false, &[8., 9., 10.]);
+    run.checks(2, false, &[11.]);
+    assert_eq!(run.draining(11.), Progress::Falling);
+    run.checks(2, false, &[12., 13.]);
+    assert_eq!(run.draining(13.), Progress::Refused(Duration::ZERO));
+}

@@ -84,6 +84,7 @@ impl Rig {
             drain: Duration::from_secs(600),
             required: ports.into_iter().collect(),
             needs_names: false,
+            is_site: false,
         };
         Self {
             options,

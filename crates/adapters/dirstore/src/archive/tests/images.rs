@@ -117,7 +117,7 @@ async fn a_wrong_or_oversized_layer_is_refused() {
 async fn an_image_that_cannot_run_is_refused() {
     let host = TestStore::new();
     let service = "version = 1\n[service.web]\n";
-    let cases: [(Value, String, &str); 12] = [
+    let cases: [(Value, String, &str); 13] = [
         (json!({ "Cmd": ["/bash.sh"] }), String::new(), "has no \"/bin/bash\", the interpreter"),
         (json!({ "Cmd": ["/crlf.sh"] }), String::new(), "Windows line endings"),
         (json!({}), String::new(), "has no CMD or ENTRYPOINT"),
@@ -125,10 +125,11 @@ async fn an_image_that_cannot_run_is_refused() {
         (json!({ "Cmd": ["/app/data"] }), String::new(), "is not executable"),
         (json!({ "Cmd": ["sh"], "User": "app" }), String::new(), "not in the image's /etc/passwd"),
         (json!({ "Cmd": ["sh"], "StopSignal": "SIGRTMIN+3" }), String::new(), "set stop_signal"),
+        (json!({ "Cmd": ["sh"] }), format!("{service}container = {{}}\nentrypoint = []"), "set command too"),
         (
-            json!({ "Cmd": ["sh"], "ExposedPorts": { "80/tcp": {} } }),
-            String::new(),
-            "cannot listen below 1024",
+            json!({ "Entrypoint": ["sh", "-c", "app"] }),
+            format!("migrate = ['sh']\n{service}container = {{}}"),
+            "migrate: the image's ENTRYPOINT is in shell form",
         ),
         (json!({ "Entrypoint": ["sh"] }), format!("{service}command = ['work']"), "begin it with \"sh\""),
         (

@@ -1,10 +1,10 @@
 //! Finds the machines to uninstall, and refuses those that the rest of the fleet needs.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use api::Exit;
 use model::HostId;
-use provision::{Request, Session, collect_all, facts::Host, if_gone, join, resolve};
+use provision::{Session, collect_all, facts::Host, if_gone, join, setup::check_departure};
 
 use crate::{
     args::{Destination, Uninstall},
@@ -61,9 +61,24 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
         session.require_cluster()?;
         // The lists on the other hosts are updated afterwards, so they must be reachable.
         let others = session.inspect_recorded(&others)?;
+        for front in others.iter().filter(|host| host.facts.caddy.sites().next().is_some()) {
+            provision::caddy::reload::warn(session, front);
+        }
         for target in &targets {
             effects.extend(effects_of(session, target, &others));
-            check_sites(session, &target.host, &others).await?;
+            for site in
+                target.host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), &others))
+            {
+                if let Some(warning) = check_departure(session, &target.host, &site, &others).await? {
+                    warn(&warning);
+                }
+            }
+        }
+    }
+    for front in targets.iter().filter(|it| it.host.facts.caddy.sites().next().is_some()) {
+        // Caddy also sends its frames when it stops.
+        if !is_whole_fleet || !front.host.facts.caddy.is_ours() {
+            provision::caddy::reload::warn(session, &front.host);
         }
     }
     let with_caddy = targets.iter().filter(|it| it.host.facts.caddy.is_ours());
@@ -162,33 +177,4 @@ fn effects_of(session: &Session, Target { name, host, is_current }: &Target, oth
         format!("{service} stops, because {name} is its last host; its secrets and releases are deleted")
     });
     [format!("{name} is drained, and leaves the cluster")].into_iter().chain(lost).collect()
-}
-
-/// Refuses a front host until visitors reach another one, which has the certificates.
-async fn check_sites(session: &Session, host: &Host, others: &[Host]) -> Result<(), Failure> {
-    for site in host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), others)) {
-        let service = &site.service;
-        let next = format!(
-            "point the DNS records at another host, and start Caddy there: `deployinator setup --service {service} --domain {} --front NAME --install`",
-            join(&site.domains).replace(' ', "")
-        );
-        for domain in &site.domains {
-            let request =
-                [Request::AwaitCertificate { since: host.facts.time, timeout: Duration::ZERO, domain }];
-            let mut fronts = others.iter().filter(|other| other.facts.caddy.site(service).is_some());
-            let has_certificate = |front: &Host| {
-                session
-                    .run(&front.ssh, "read the certificate", &request)
-                    .is_ok_and(|it| it.get("issuer").is_some())
-            };
-            if !fronts.any(has_certificate) {
-                return Err(host.refusal(&format!("it is the only host that serves https://{domain}"), &next));
-            }
-            if !resolve(&domain.to_string()).await.is_disjoint(&session.addresses(host).await) {
-                let next = "change its DNS records, and wait until the old ones have expired";
-                return Err(host.refusal(&format!("{domain} still points to it"), next));
-            }
-        }
-    }
-    Ok(())
 }

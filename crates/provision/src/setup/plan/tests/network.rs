@@ -20,7 +20,7 @@ fn dual_stack(hosts: usize) -> Fleet {
     fleet
 }
 
-fn with_ufw(mut fleet: Fleet, rules: &str) -> Fleet {
+pub(super) fn with_ufw(mut fleet: Fleet, rules: &str) -> Fleet {
     for host in &mut fleet.hosts {
         host.facts.firewall = Some(Firewall::ufw(rules));
         host.facts.ssh_client = "198.51.100.7".parse().ok();

@@ -108,7 +108,9 @@ fn a_second_front_gets_the_page_of_the_first_and_no_domain_removes_both() {
     let mut fleet = serving(2, "2.9.0");
     fleet.hosts[0].facts.caddy.files.insert("web.html".into(), "mine".into());
     fleet.apply_with(&format!("{SHOP} --front h2"));
-    assert_eq!(fleet.hosts[1].facts.caddy.files, fleet.hosts[0].facts.caddy.files);
+    let mut expected = fleet.hosts[0].facts.caddy.files.clone();
+    expected.insert("web.caddy".into(), site(&fleet).replace("10.0.0.2:80 ", "10.0.0.1:80 "));
+    assert_eq!(fleet.hosts[1].facts.caddy.files, expected);
     assert_eq!(fleet.hosts[1].facts.caddy.files["web.html"], "mine");
     assert!(fleet.file(0, HTTPS_FILE).contains(r#"["10.0.0.1/32", "10.0.0.2/32"]"#));
     fleet.apply_with("--service web --no-domain");
@@ -246,4 +248,38 @@ fn an_existing_site_keeps_its_settings_until_asked() {
         assert!(site(&fleet).contains("health_interval 200ms") && site(&fleet).contains("10.0.0.2:8180"));
         assert!(fleet.file(1, HTTPS_FILE).contains("beside_fallback = true"));
     }
+}
+
+#[test]
+fn site_without_features_changes_only_on_request() {
+    let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
+    fleet.apply_with(&format!("{SHOP} --disable compress,access-log"));
+    let plain = site(&fleet).to_owned();
+    assert!(!plain.contains("features"), "the first line differs from that of 0.4");
+    assert!(!fleet.whole_plan(SHOP).unwrap().fronts[0].will_reload());
+
+    fleet.apply_with("--service web --compress --trusted-proxy cloudflare");
+    fleet.apply_with(SHOP);
+    assert!(site(&fleet).contains("encode") && site(&fleet).contains("173.245.48.0/20"));
+    fleet.apply_with("--service web --disable compress,trusted-proxy");
+    assert_eq!(site(&fleet), plain);
+}
+
+#[test]
+fn redirect_prefers_the_name_without_www() {
+    let mut fleet = serving(2, "2.6.2");
+    fleet.apply_with(&format!("{SHOP},b.example,www.b.example,c.example --redirect www.b.example,c.example"));
+    assert!(site(&fleet).contains("_0 https://b.example{uri}"));
+    assert!(site(&fleet).contains("_1 https://shop.example.com{uri}"));
+    fleet.apply_with(SHOP);
+    assert!(!site(&fleet).contains("redir @"));
+}
+
+#[test]
+fn contradictory_features_are_refused() {
+    let fleet = serving(2, "2.6.2");
+    fleet.assert_refused("--service web --redirect www.example.com", "does not serve www.example.com");
+    fleet.assert_refused("--service web --redirect shop.example.com", "every domain of web");
+    fleet.assert_refused("--service web --compress --disable compress", "also sets");
+    Fleet::running(1).assert_refused("--service web --compress", "web has no domain");
 }

@@ -1,0 +1,48 @@
+//! Warns if services name the same persistent folder, but will not see the same files.
+
+use std::collections::BTreeSet;
+
+use api::Push;
+use host::sharing::Sharing;
+use model::{Release, ServiceName, secrets::list};
+
+use super::dispatch::Dispatcher;
+
+impl Dispatcher {
+    pub(super) async fn sharing_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
+        let sharing = Sharing::of(release);
+        if push.services().all(|service| sharing.partners(service).is_empty()) {
+            return Vec::new();
+        }
+        let fleet = Box::pin(self.own_status(None)).await.unwrap_or_default();
+        let hosts_of = |service: &ServiceName| -> BTreeSet<&str> {
+            let hosts = fleet.service(service.as_str()).into_iter().flat_map(|status| &status.hosts);
+            hosts.map(|status| status.host.as_str()).collect()
+        };
+        let mut warnings = Vec::new();
+        for service in push.services() {
+            for (folder, other) in sharing.partners(service) {
+                let folder = folder.display();
+                let own = hosts_of(service);
+                let theirs = hosts_of(other);
+                if theirs.is_empty() {
+                    continue;
+                }
+                if push.services().all(|pushed| pushed != other) {
+                    warnings.push(format!(
+                        "{other} names the persistent folder {folder} too, but is not in this push. {service} starts \
+                         to share it only with a release that both have"
+                    ));
+                } else if service < other && own.union(&theirs).count() > 1 {
+                    warnings.push(format!(
+                        "each host has its own persistent folder {folder}, so {service} ({}) and {other} ({}) share \
+                         files only on the same host. Run both on one host, or keep the data on a server",
+                        list(own),
+                        list(theirs)
+                    ));
+                }
+            }
+        }
+        warnings
+    }
+}

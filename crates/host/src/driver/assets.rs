@@ -1,0 +1,155 @@
+//! Chooses the releases that share their assets.
+//!
+//! Sharing is part of the prestart checks, which precede the report that a release is staged. So no host changes until
+//! all offer the new files (P9), even if they had the release already, as in a rollback.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::PoisonError,
+    time::SystemTime,
+};
+
+use model::{Release, ReleaseId, ServiceName};
+use ociimage::{Directory, Files as _};
+use ports::{Fault, FaultKind, fault::Chain, store::Progress};
+use tokio::{task::spawn_blocking, time::timeout};
+use tracing::warn;
+
+use super::{prestart_checks::CHECK_TIMEOUT, world::World};
+use crate::{
+    resolved::Runtime,
+    writable::assets::{self, Assets, Source},
+};
+
+const ATTEMPTED: &str = "share the assets";
+
+impl World {
+    /// Shares the assets. A failure blocks only new releases: a rollback matters more than its assets.
+    pub(super) async fn assets_obstacles(&self, releases: &[Release]) -> BTreeMap<ReleaseId, String> {
+        let Err(fault) = self.try_share_assets(None).await else { return BTreeMap::new() };
+        warn!(error = %Chain(&fault), "some assets may be missing");
+        let assigned = self.site.assignments.borrow().clone();
+        let current = self.definitions.front().map(|(release, _)| release.id);
+        releases
+            .iter()
+            .filter(|release| {
+                !assigned.completed.contains(&release.id) && current.as_ref() != Some(&release.id)
+            })
+            .filter(|release| self.assets_folder(release).is_some())
+            .map(|release| (release.id.clone(), Chain(&fault).to_string()))
+            .collect()
+    }
+
+    /// The next prestart check retries a failure.
+    pub(super) async fn share_assets(&self, starting: Option<&ReleaseId>) {
+        if let Err(fault) = self.try_share_assets(starting.cloned()).await {
+            warn!(error = %Chain(&fault), "some assets may be missing");
+        }
+    }
+
+    async fn try_share_assets(&self, starting: Option<ReleaseId>) -> Result<(), Fault> {
+        let Some(service) = &self.definitions.service else { return Ok(()) };
+        let assets = Assets::of(&self.site.directories.state, service);
+        let is_assigned = self.site.assignments.borrow().services.contains_key(service);
+        let earlier = self.rollback_targets(service);
+        let mut releases = self.definitions.releases();
+        releases.extend(
+            self.site
+                .assignments
+                .borrow()
+                .services
+                .get(service)
+                .into_iter()
+                .flat_map(|own| own.stage.clone()),
+        );
+        releases.extend_from_slice(&earlier);
+        if releases.iter().all(|release| self.assets_folder(release).is_none()) {
+            if !assets.exist() {
+                return Ok(());
+            }
+            releases.clear();
+        }
+        let in_use: BTreeSet<ReleaseId> = releases.iter().map(|release| release.id.clone()).collect();
+        let share = async {
+            let guard = self.site.sharing_assets.clone().lock_owned().await;
+            // This leaves out releases that lack signatures, or are from a source that the service may not use.
+            let staged = self.store.staged().await?;
+            releases.retain(|release| staged.contains(&release.id));
+            for release in earlier.into_iter().filter(|release| !staged.contains(&release.id)) {
+                self.stage_spare(release);
+            }
+            let world = self.clone();
+            let shared = spawn_blocking(move || {
+                let _guard = guard;
+                // Without an assignment, the releases in use are unknown.
+                let expired = if is_assigned { assets.expire(&in_use, SystemTime::now()) } else { Ok(()) };
+                assets.share(&world.sources(releases), starting.as_ref()).and(expired)
+            });
+            let shared = shared.await.unwrap_or_else(|ended| Err(ended.into()));
+            shared.map_err(|error| Fault::new(FaultKind::Transient, ATTEMPTED, error))
+        };
+        let unfinished = |_| Err(Fault::new(FaultKind::Transient, ATTEMPTED, "they are still being copied"));
+        timeout(CHECK_TIMEOUT, share).await.unwrap_or_else(unfinished)
+    }
+
+    fn assets_folder(&self, release: &Release) -> Option<PathBuf> {
+        release.service(self.definitions.service.as_ref()?)?.keys.get("assets")?;
+        self.resolver().definition(release).ok()?.assets
+    }
+
+    fn rollback_targets(&self, service: &ServiceName) -> Vec<Release> {
+        let assigned = self.site.assignments.borrow();
+        let spares = assigned.spares.iter().filter(|(name, _)| name == service).map(|(_, release)| release);
+        spares.filter(|release| assigned.completed.contains(&release.id)).cloned().collect()
+    }
+
+    /// A new host copies the previous release, but neither unpacks it nor checks its source. Tries that once, in the background.
+    fn stage_spare(&self, release: Release) {
+        if self.assets_folder(&release).is_none() || !self.resolver().staged(&release).exists() {
+            return;
+        }
+        let mut tasks = self.site.spare_stagings.lock().unwrap_or_else(PoisonError::into_inner);
+        if tasks.tried.insert(release.id.clone()) {
+            let store = self.store.clone();
+            tasks.running.spawn(async move {
+                if let Err(fault) = store.stage(&release, &Progress::ignored()).await {
+                    warn!(release = %release.id, error = %Chain(&fault), "cannot offer an earlier release's assets");
+                }
+            });
+        }
+    }
+
+    /// A release without the key contributes the folder that another one names. Blocks.
+    fn sources(&self, mut releases: Vec<Release>) -> Vec<Source> {
+        let resolver = self.resolver();
+        // Signatures cover the file, but not the fleet's record, which could name a folder of secrets.
+        releases.retain(|release| {
+            resolver.release_variables.check_definition(release, &resolver.staged(release)).is_ok()
+        });
+        let source = |release: &Release| {
+            let own = self.assets_folder(release);
+            let mut related = releases.iter().filter(|other| other.application() == release.application());
+            let folder = own.clone().or_else(|| related.find_map(|other| self.assets_folder(other)))?;
+            let staged = resolver.staged(release);
+            let (root, folder, target) = match resolver.runtime(release, &staged).ok()? {
+                Runtime::Host { .. } => (staged, folder, own),
+                Runtime::Container(image) => {
+                    let folder =
+                        Directory(&image.root).resolve(&image.config.working_directory.join(folder))?;
+                    (image.root, folder, own.map(|_| assets::FOLDER.into()))
+                }
+            };
+            let application = release.application().cloned();
+            Some(Source { release: release.id.clone(), application, root, folder, target })
+        };
+        releases.iter().filter_map(source).collect()
+    }
+}
+
+/// The attempts to stage earlier releases for their assets. Dropping this ends them.
+#[derive(Debug, Default)]
+pub(super) struct SpareStagings {
+    tried: BTreeSet<ReleaseId>,
+    running: tokio::task::JoinSet<()>,
+}

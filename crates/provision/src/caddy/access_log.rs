@@ -1,0 +1,60 @@
+//! Reads the access logs of a front host.
+
+use std::time::Duration;
+
+use model::{HostId, ServiceName};
+use serde::{Deserialize, Deserializer, de::Error as _};
+
+use crate::{HostError, Request, Session, facts::Host};
+
+/// `scripts/caddy.sh` creates and deletes the folders that the sites name.
+pub(crate) fn path(service: &ServiceName) -> String {
+    format!("/var/log/caddy/deployinator-{service}/access.log")
+}
+
+/// One line of Caddy's log.
+#[derive(Debug, Deserialize)]
+pub struct Entry {
+    /// Since 1970.
+    #[serde(rename = "ts", deserialize_with = "seconds")]
+    pub time: Duration,
+    #[serde(deserialize_with = "seconds")]
+    pub duration: Duration,
+    pub status: u16,
+    pub request: LoggedRequest,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct LoggedRequest {
+    pub remote_ip: String,
+    pub method: String,
+    pub host: String,
+    pub uri: String,
+}
+
+fn seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    Duration::try_from_secs_f64(f64::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+impl Entry {
+    pub fn line(&self, front: &HostId) -> String {
+        let LoggedRequest { remote_ip, method, host, uri } = &self.request;
+        // Visitors choose this text.
+        let request = format!("{method} {host}{uri}");
+        let millis = self.duration.as_millis();
+        format!("{front} {} {} {millis}ms from {remote_ip}", self.status, request.escape_debug())
+    }
+}
+
+/// The last `count` requests of each file with at least this status. A line that a crash has cut off is skipped.
+pub fn read(
+    session: &Session,
+    front: &Host,
+    service: &ServiceName,
+    min_status: u16,
+    count: u16,
+) -> Result<Vec<Entry>, HostError> {
+    let request = Request::ReadAccessLog { service, min_status, count };
+    let report = session.run(&front.ssh, "read the access log", &[request])?;
+    Ok(report.all("request").filter_map(|line| serde_json::from_str(line).ok()).collect())
+}

@@ -1,0 +1,108 @@
+//! Changes the files of a running Caddy: warns, checks, reloads, and restores the old files after a failure.
+
+use std::collections::BTreeMap;
+
+use api::Failure;
+use atomicfile::PUBLIC;
+
+use super::{CADDYFILE, Caddy, SITES_DIR};
+use crate::{Request, Session, edits::apply_or_restore, facts::Host, request::Action};
+
+/// The harm of a reload beyond closed connections. Before 2.9, Caddy does not mask its close frame to the backend.
+fn hazard(host: &Host) -> Option<String> {
+    let caddy = &host.facts.caddy;
+    let has_sites = caddy.sites().next().is_some() || !caddy.is_ours();
+    (caddy.is_running && has_sites && !caddy.is_recent()).then(|| {
+        format!(
+            "{}: when this Caddy reloads, it sends an invalid frame to the application behind each open WebSocket, on \
+             all sites. That can crash one that does not handle socket errors. Caddy 2.9 or later avoids it",
+            host.name()
+        )
+    })
+}
+
+/// Prints the hazard of a reload, once in a command. Returns whether it may affect a connection that is open now.
+pub fn warn(session: &Session, host: &Host) -> bool {
+    let Some(text) = hazard(host) else { return false };
+    session.warn_once(&text);
+    let caddy = &host.facts.caddy;
+    caddy.sites().flat_map(|site| site.ports).any(|port| caddy.peer_ports.contains(&port))
+}
+
+/// Warns about these hosts, and asks if an application has open connections.
+pub fn confirm<'a>(
+    session: &Session,
+    hosts: impl IntoIterator<Item = &'a Host>,
+    may_ask: bool,
+) -> Result<(), Failure> {
+    let mut is_in_use = false;
+    for host in hosts {
+        is_in_use |= warn(session, host);
+    }
+    if is_in_use && may_ask { session.frontend.confirm("reload Caddy") } else { Ok(()) }
+}
+
+/// Removes all of our sites with their logs, and Caddy itself if it is ours.
+pub fn remove_sites(session: &Session, host: &Host) -> Result<(), Failure> {
+    let caddy = &host.facts.caddy;
+    if !caddy.imports_sites() && caddy.sites().next().is_none() && !caddy.is_reload_due {
+        return Ok(());
+    }
+    if !caddy.is_ours() {
+        return load(session, host, &caddy.other_files(), false);
+    }
+    let requests = [Request::Schedule(Action::ReloadCaddy), Request::UninstallCaddy, Request::CaddyReloaded];
+    session.run(&host.ssh, "uninstall Caddy", &requests)?;
+    Ok(())
+}
+
+/// Makes `files` the content of the sites folder, and reloads Caddy. With `starts`, a stopped Caddy is started.
+pub(crate) fn load(
+    session: &Session,
+    host: &Host,
+    files: &BTreeMap<String, String>,
+    starts: bool,
+) -> Result<(), Failure> {
+    let caddy = &host.facts.caddy;
+    warn(session, host);
+    let import = |is_wanted| if is_wanted { Request::ImportSites } else { Request::RemoveImport };
+    // Caddy keeps its running configuration if it rejects the new one, but would not start with those files.
+    let mut restore = replace_files(files, &caddy.files);
+    restore.push(import(caddy.imports_sites()));
+    let attempt = |change: &[Request<'_>], last: Option<Request<'static>>| {
+        let undo: Vec<_> = restore.iter().cloned().chain(last).collect();
+        apply_or_restore(session, host, "Caddy configuration", change, &undo).map(drop).map_err(|failure| {
+            Failure { next: failure.next.or_else(|| Some(advice(host, files))), ..failure }
+        })
+    };
+
+    let mut write = vec![Request::Schedule(Action::ReloadCaddy)];
+    write.extend(replace_files(&caddy.files, files));
+    write.extend([import(!files.is_empty()), Request::CheckCaddy]);
+    attempt(&write, (!caddy.is_reload_due).then_some(Request::CaddyReloaded))?;
+    attempt(&[Request::ReloadCaddy { starts }, Request::CaddyReloaded], Some(Request::EndCaddyReload))
+}
+
+/// Caddy may restart after any step, so a site never names a file that is missing.
+fn replace_files<'a>(from: &BTreeMap<String, String>, to: &'a BTreeMap<String, String>) -> Vec<Request<'a>> {
+    let mut requests = Request::replace_files(SITES_DIR, PUBLIC, from, to);
+    requests.sort_by_key(|request| match request {
+        Request::Write { path, .. } => (false, path.ends_with(".caddy")),
+        // The exception: an interrupted removal finds the other files through the site's own.
+        Request::Remove(path) => (true, path.ends_with(".caddy")),
+        _ => (true, true),
+    });
+    requests
+}
+
+fn advice(host: &Host, files: &BTreeMap<String, String>) -> String {
+    let after = Caddy { files: files.clone(), ..Caddy::default() };
+    let caddyfile = format!("correct {CADDYFILE} on {}", host.name());
+    if after.sites().any(|site| site.features.has_directives) {
+        format!(
+            "pass corrected directives with `deployinator setup --service NAME --directives FILE`, or {caddyfile}"
+        )
+    } else {
+        caddyfile
+    }
+}

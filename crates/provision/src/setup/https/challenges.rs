@@ -1,0 +1,53 @@
+//! Lets each front host of a site get its own certificate, whichever of them the CA reaches.
+//!
+//! Only the HTTP challenge can be forwarded. The TLS one stays enabled: Caddy falls back from it at once, and disabling
+//! it would replace Caddy's default issuers, whose certificates the site may be using.
+
+use std::net::SocketAddr;
+
+use model::HostId;
+
+use super::FrontSite;
+use crate::{join, options::Destination};
+
+/// Another front host of the same site.
+#[derive(Debug)]
+pub(in crate::setup) struct Peer {
+    pub(in crate::setup) host: HostId,
+    /// Port 80 at its address in the fleet.
+    pub(in crate::setup) address: SocketAddr,
+    pub(in crate::setup) ssh: Destination,
+    /// This run adds the site to it.
+    pub(in crate::setup) is_new: bool,
+    /// Its Caddy already runs a site, so only a firewall would refuse a connection.
+    pub(in crate::setup) is_listening: bool,
+}
+
+/// The Caddyfile block for port 80. Empty without peers.
+pub(super) fn block(site: &FrontSite) -> String {
+    if site.peers.is_empty() {
+        return String::new();
+    }
+    let names = join(site.site.domains.iter().map(|name| format!("http://{name}")));
+    let peers = site.peers.iter().map(|peer| peer.address.to_string()).collect::<Vec<_>>().join(" ");
+    format!(
+        "
+# Caddy answers its own ACME challenges before any route, and asks the other front hosts for the rest.
+# A host that does not know the answer closes the connection, so that another one is tried.
+{names} {{
+	@forwarded header Deployinator-Challenge 1
+	route {{
+		abort @forwarded
+		reverse_proxy /.well-known/acme-challenge/* {peers} {{
+			header_up Deployinator-Challenge 1
+			lb_retries 12
+			transport http {{
+				dial_timeout 500ms
+			}}
+		}}
+		redir https://{{host}}{{uri}} 308
+	}}
+}}
+"
+    )
+}

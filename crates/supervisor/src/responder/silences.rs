@@ -1,0 +1,118 @@
+//! Finds the entries of `from` that send no checks. The caller supplies the time.
+//!
+//! The responder keeps this state, so that an agent's restart neither begins nor ends an outage.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use super::protocol::{Settings, Silence};
+
+/// The extra time for a balancer that has never checked, because it may still be booting or being set up.
+const FIRST_CHECK_GRACE: Duration = Duration::from_secs(30);
+/// The number of intervals after which a balancer that has just returned counts as regular again.
+const GRACE_INTERVALS: u32 = 3;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Entry {
+    has_checked: bool,
+    missing_since: Option<Duration>,
+}
+
+/// The state of each entry of `from`, by its name.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Silences(BTreeMap<String, Entry>);
+
+impl Silences {
+    /// Returns the silent entries, given the listed addresses that check regularly.
+    pub(super) fn update(
+        &mut self,
+        settings: &Settings,
+        active: &BTreeSet<IpAddr>,
+        now: Duration,
+    ) -> Vec<Silence> {
+        let sources = sources(settings, active);
+        self.0.retain(|source, _| sources.contains_key(source));
+        let mut silences = Vec::new();
+        for (source, is_active) in sources {
+            let entry = self.0.entry(source.clone()).or_default();
+            if is_active {
+                *entry = Entry { has_checked: true, missing_since: None };
+                continue;
+            }
+            let missing_for = now.saturating_sub(*entry.missing_since.get_or_insert(now));
+            let extra = if entry.has_checked { Duration::ZERO } else { FIRST_CHECK_GRACE };
+            if missing_for >= settings.interval * GRACE_INTERVALS + extra {
+                silences.push(Silence { source, has_checked: entry.has_checked });
+            }
+        }
+        silences
+    }
+}
+
+/// The name of each entry, and whether it checks. A network is one balancer, because a cloud's nodes come and go.
+fn sources(settings: &Settings, active: &BTreeSet<IpAddr>) -> BTreeMap<String, bool> {
+    if settings.from.is_empty() {
+        return [("localhost".to_owned(), !active.is_empty())].into();
+    }
+    let networks = settings.from.iter().filter_map(|(ip, prefix)| IpNet::new(*ip, *prefix).ok());
+    networks
+        .map(|network| {
+            let is_address = network.prefix_len() == network.max_prefix_len();
+            let name = if is_address { network.addr().to_string() } else { network.to_string() };
+            (name, active.iter().any(|source| network.contains(source)))
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `from` and `active` have the last bytes of addresses.
+    fn silent(silences: &mut Silences, from: &[(u8, u8)], active: &[u8], second: u64) -> String {
+        let ip = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let settings = Settings {
+            listen: (ip(100), 8079).into(),
+            service_ip: ip(100),
+            ports: [8080].into(),
+            serving: [].into(),
+            probe: None,
+            interval: Duration::from_secs(1),
+            fall: 2,
+            rise: 2,
+            from: from.iter().map(|(last, prefix)| (ip(*last), *prefix)).collect(),
+        };
+        let active = active.iter().copied().map(ip).collect();
+        let found = silences.update(&settings, &active, Duration::from_secs(second));
+        found.into_iter().map(|it| it.source).collect()
+    }
+
+    #[test]
+    fn added_front_gets_time_for_its_first_check() {
+        let silences = &mut Silences::default();
+        let both = [(1, 32), (2, 32)];
+        assert_eq!(silent(silences, &both[..1], &[1], 0), "");
+        assert_eq!(silent(silences, &both, &[1], 100), "");
+        assert_eq!(silent(silences, &both, &[1], 132), "");
+        assert_eq!(silent(silences, &both, &[1], 133), "10.0.0.2");
+        assert_eq!(silent(silences, &both[..1], &[1], 134), "");
+        assert_eq!(silent(silences, &both, &[1], 135), "");
+    }
+
+    #[test]
+    fn network_is_silent_only_without_any_node() {
+        let silences = &mut Silences::default();
+        let from = [(0, 24)];
+        assert_eq!(silent(silences, &from, &[1, 2], 0), "");
+        assert_eq!(silent(silences, &from, &[3], 50), "");
+        assert_eq!(silent(silences, &from, &[], 100), "");
+        assert_eq!(silent(silences, &from, &[], 103), "10.0.0.0/24");
+        assert_eq!(silent(silences, &from, &[4], 104), "");
+    }
+}

@@ -1,0 +1,156 @@
+//! The key `assets`, with BusyBox's web server in folders and images.
+
+use std::{cell::Cell, collections::BTreeSet, fs, net::SocketAddr, os::unix::fs::symlink, time::Duration};
+
+use anyhow::{Result, ensure};
+use demo::fleet::SERVICE_PORT;
+use ociimage::fake::Layer;
+use serde_json::json;
+use tests::{OneDaemon, Stage, done, ends_with, http, within};
+use tokio::time::sleep;
+
+use crate::fixture::{image, inside, save, start};
+
+const WEB: &str = "version = 1\n[service.web]\nport = 8100\nprobe = { kind = 'tcp' }\nsoak = '1s'\n\
+    command = ['sh', '-c', 'busybox httpd -f -p $DEMO_BIND:$PORT -h public & trap exit TERM; wait']\n";
+const ASSETS: &str = "assets = 'public/assets'\n";
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Folder,
+    Image,
+    Container,
+}
+
+/// Builds a release whose page is the path of its script, and returns the command that pushes it.
+fn push(stage: &Stage, kind: Kind, name: &str, keys: &str) -> Result<String> {
+    let container = if kind == Kind::Container { "container = {}" } else { "" };
+    let files = [
+        ("deployinator.toml".to_owned(), format!("{WEB}{keys}\n{container}")),
+        ("public/index.html".to_owned(), format!("/assets/js/{name}.js")),
+        (format!("public/assets/js/{name}.js"), name.to_owned()),
+        ("public/assets/own.txt".to_owned(), name.to_owned()),
+    ];
+    if kind == Kind::Folder {
+        let root = stage.dir().join(name);
+        fs::create_dir_all(root.join("public/assets/js"))?;
+        files.iter().try_for_each(|(path, text)| fs::write(root.join(path), text))?;
+        return Ok(format!("push {} --wait", root.display()));
+    }
+    let mut layer = Layer::default().owner(1000).folder("app/public/assets/js", 0o755);
+    for (path, text) in files {
+        layer = layer.file(&format!("app/{path}"), 0o644, text);
+    }
+    let mut image = image(name, "", &json!({}));
+    image.layers.push(layer.finish());
+    Ok(format!("push {} --wait", save(stage, &image)?))
+}
+
+async fn get(stage: &Stage, host: usize, path: &str) -> Result<(u16, String)> {
+    http(SocketAddr::new(stage.fleet.agents[host].address.ip(), SERVICE_PORT), &format!("GET {path}")).await
+}
+
+/// Runs a command. Meanwhile, it loads each host's page, and asks each host for the script of every page seen so far.
+async fn browse_during(stage: &Stage, command: &str) -> Result<()> {
+    let is_done = Cell::new(false);
+    let run = async { done(stage, &[0], command).await.map(|_| is_done.set(true)) };
+    let browse = async {
+        let mut scripts = BTreeSet::new();
+        let mut saw_both = false;
+        while !is_done.get() {
+            let mut pages = BTreeSet::new();
+            for host in 0..2 {
+                // No balancer hides a host that restarts.
+                pages.extend(
+                    get(stage, host, "/").await.ok().map(|(_, page)| page).filter(|page| !page.is_empty()),
+                );
+                scripts.extend(pages.clone());
+                for script in &scripts {
+                    if let Ok((status, _)) = get(stage, host, script).await {
+                        ensure!(status == 200, "{command}: host {host} answered {status} for {script}");
+                    }
+                }
+            }
+            saw_both |= pages.len() == 2;
+            sleep(Duration::from_millis(30)).await;
+        }
+        ensure!(saw_both, "{command}: the releases never served together");
+        Ok(())
+    };
+    tokio::try_join!(run, browse).map(drop)
+}
+
+async fn update_and_roll_back(kind: Kind) -> Result<()> {
+    let stage = start(Stage::headless(2, "")?, "").await?;
+    done(&stage, &[0], &push(&stage, kind, "one", ASSETS)?).await?;
+    browse_during(&stage, &push(&stage, kind, "two", ASSETS)?).await?;
+    assert_eq!(get(&stage, 0, "/assets/own.txt").await?.1, "two");
+    browse_during(&stage, "rollback --wait").await?;
+    assert_eq!(get(&stage, 0, "/assets/own.txt").await?.1, "one");
+    assert_eq!(get(&stage, 0, "/assets/js/two.js").await?.1, "two");
+    if kind != Kind::Folder {
+        assert!(inside(&stage, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only"));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn folder_misses_no_script() -> Result<()> {
+    update_and_roll_back(Kind::Folder).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn image_misses_no_script() -> Result<()> {
+    update_and_roll_back(Kind::Image).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn container_misses_no_script() -> Result<()> {
+    update_and_roll_back(Kind::Container).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_host_offers_the_previous_assets() -> Result<()> {
+    let mut stage = start(Stage::headless(1, "")?, "").await?;
+    for name in ["one", "two"] {
+        done(&stage, &[0], &push(&stage, Kind::Container, name, ASSETS)?).await?;
+    }
+    let new = stage.fleet.add()?;
+    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[new].config);
+    daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
+    daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
+    stage.fleet.start(new)?;
+    let script =
+        async || get(&stage, new, "/assets/js/one.js").await.ok().filter(|(status, _)| *status == 200);
+    within("the new host offers the old script", script).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn assets_from_before_the_key_stay_until_remove() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    done(&stage, &[0], &push(&stage, Kind::Folder, "one", "")?).await?;
+    done(&stage, &[0], &push(&stage, Kind::Image, "two", ASSETS)?).await?;
+    assert_eq!(get(&stage, 0, "/assets/js/one.js").await?.1, "one");
+    let saved = stage.fleet.agents[0].state.join("mirrors/web/.deployinator-assets");
+    assert!(saved.exists());
+    done(&stage, &[0], "remove web --yes").await?;
+    within("the assets are deleted", async || (!saved.exists()).then_some(())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusable_folder_is_refused() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    push(&stage, Kind::Folder, "bad", "")?;
+    symlink("public", stage.dir().join("bad/link"))?;
+    for (kind, keys, refusal) in [
+        (Kind::Folder, "assets = 'dist'", "has no folder dist"),
+        (Kind::Folder, "assets = 'link/assets'", "link is a link"),
+        (Kind::Folder, "assets = '/public'", "is not inside the release"),
+        (Kind::Image, "assets = 'dist'", "has no folder dist"),
+        (Kind::Image, "assets = '/tmp'", "is a system folder"),
+        (Kind::Image, "assets = 'public/assets'\npersistent = ['/app/public']", "overlaps /app/public"),
+    ] {
+        ends_with(&stage, &[], 0, &push(&stage, kind, "bad", keys)?, (5, refusal)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! The key `container`, and what `push` says with and without it.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::json;
+use tests::{Stage, done, ends_with, within};
+
+use crate::fixture::{HEADLESS, deploy, image, inside, save, start};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entry_point_wraps_commands_only_with_key() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let config = json!({ "Entrypoint": ["env", "DB=production"], "Cmd": null });
+    let manifest = format!(
+        "migrate = ['sh', '-c', 'echo migrate=$DB > /data/migrate']\n{HEADLESS}persistent = ['/data']\n\
+         command = ['sh', '-c', 'trap exit TERM; echo serve=$DB > /data/serve; sleep 1000 & wait']\n"
+    );
+    for (key, database) in [("", ""), ("container = {}", "production")] {
+        let said = deploy(&stage, "one", &format!("{manifest}{key}"), &config).await?;
+        assert_eq!(said.contains("without the image's entry point"), key.is_empty(), "{said}");
+        let expected = format!("migrate={database}\nserve={database}\nrun={database}\n");
+        let script = "cat /data/migrate /data/serve; echo run=$DB";
+        let has_run = async || inside(&stage, script).await.ok().filter(|found| *found == expected);
+        within("each command has written its database", has_run).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn push_warns_only_where_it_matters() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let config = json!({ "Entrypoint": ["env"], "Volumes": { "/data": {} } });
+    let warnings = ["unlike with Docker", "will be lost", "has no effect", "names it again"];
+    for (keys, expected) in [
+        ("writable = ['/data']\ncommand = ['true']", None),
+        ("writable = ['cache']", Some("unlike with Docker")),
+        ("entrypoint = ['env']\ncommand = ['true']\npersistent = ['/data']", None),
+        ("entrypoint = ['env']", Some("unlike with Docker")),
+        ("container = {}", Some("will be lost")),
+        ("container = {}\npersistent = ['/data']", None),
+        ("container = {}\npersistent = ['/data']\nwritable = ['cache']", Some("has no effect")),
+        ("container = {}\npersistent = ['/data']\ncommand = ['/bin/env']", Some("names it again")),
+    ] {
+        let saved = save(&stage, &image("one", &format!("{HEADLESS}{keys}"), &config))?;
+        let said = done(&stage, &[0], &format!("push {saved} --dry-run")).await?;
+        let found: Vec<_> = warnings.into_iter().filter(|warning| said.contains(warning)).collect();
+        assert_eq!(found, expected.as_slice(), "{keys}: {said}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exposed_port_80_needs_port_on_hosts() -> Result<()> {
+    let config = json!({ "ExposedPorts": { "80/tcp": {} } });
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let push = format!("push {}", save(&stage, &image("one", "", &config))?);
+    ends_with(&stage, &[], 0, &push, (5, "cannot listen below 1024")).await?;
+
+    let stage = start(Stage::headless(1, "")?, "port = 8100").await?;
+    deploy(&stage, "one", "", &config).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_removes_abandoned_roots() -> Result<()> {
+    let stage = Stage::headless(1, "")?;
+    let root = stage.fleet.agents[0].state.join("images/gone/roots/left");
+    fs::create_dir_all(root.join("upper"))?;
+    let stage = start(stage, "").await?;
+    within("the start removes the root", async || (!root.exists()).then_some(())).await?;
+
+    fs::create_dir_all(root.join("upper"))?;
+    deploy(&stage, "one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+    within("the collection removes the root", async || (!root.exists()).then_some(())).await
+}

@@ -1,0 +1,167 @@
+//! A front host's proxy dies and returns. HAProxy stands in for Caddy where checks must come from a host's own address.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use api::v1::HostPhase;
+use tests::{Stage, done, says, within};
+
+use crate::{
+    proxy::{Kind, Proxy},
+    receiver::Receiver,
+    site::{CHECK_PORT, PROXY_PORT, Setup, Site, abrupt, ends_with, spare_address},
+    traffic::Traffic,
+    upstreams,
+};
+
+const SILENT: &str = "sends no health checks";
+const START_CADDY: &str = "`systemctl start caddy`";
+const SITE_FILE: &str = "45-https-web.toml";
+const FAST_CHECKS: &str = "interval = '200ms', fall = 1, rise = 1";
+const CHECKS_OF_0_4: &str = "interval = '2s', fall = 2, rise = 2";
+
+/// A serving fleet with its balancer in `file`. The first `fronts` hosts run a proxy.
+async fn serving(
+    hosts: usize,
+    fronts: usize,
+    file: &str,
+    checks: &str,
+    after: &str,
+) -> Result<(Stage, Vec<Proxy>, Receiver)> {
+    let receiver = Receiver::up(|_, _| Some(200))?;
+    let mut stage = Stage::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
+    let from: Vec<_> =
+        stage.fleet.agents[..fronts].iter().map(|it| format!("{}/32", it.address.ip())).collect();
+    let table = format!(
+        "[service.web]\nbalancer = {{ kind = 'check', port = {CHECK_PORT}, {checks}, from = {from:?} }}\n"
+    );
+    for agent in &mut stage.fleet.agents {
+        let dir = agent.config.with_extension("d");
+        fs::create_dir(&dir)?;
+        fs::copy(&agent.config, dir.join("10-host.toml"))?;
+        fs::write(dir.join(file), &table)?;
+        agent.config = dir;
+    }
+    let mut proxies = Vec::new();
+    for number in 0..fronts {
+        proxies.push(start_front(&stage, number).await?);
+    }
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&abrupt("first", None)).await?;
+    Ok((stage, proxies, receiver))
+}
+
+async fn start_front(stage: &Stage, number: usize) -> Result<Proxy> {
+    let address = (stage.fleet.agents[number].address.ip(), PROXY_PORT).into();
+    let upstreams = upstreams::from_snippets(Kind::Haproxy, stage).await?;
+    Proxy::start(Kind::Haproxy, &stage.dir().join(format!("front-{number}")), address, &upstreams).await
+}
+
+fn alarms(receiver: &Receiver) -> usize {
+    let messages = receiver.distinct();
+    messages.iter().filter(|it| it["data"]["title"].to_string().contains(SILENT)).count()
+}
+
+async fn recovers(stage: &Stage) -> Result<()> {
+    let is_well = async || done(stage, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
+    within("the notice is gone", is_well).await.map(drop)
+}
+
+async fn restart_agents(stage: &mut Stage) -> Result<()> {
+    for number in 0..stage.fleet.agents.len() {
+        stage.fleet.kill(number)?;
+        stage.fleet.start(number)?;
+        stage.wait_at(number, "the agent answers", |status| !status.stale).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_front_is_blamed_instead_of_the_service() -> Result<()> {
+    // With slow checks, a host can be out before the notice appears. The default `after` covers that too.
+    let (stage, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
+    drop(fronts);
+    let cause = format!("Caddy on h1 {SILENT} to web on h1");
+    receiver.gets(&cause).await?;
+    let down = receiver.gets("web is down").await?.text;
+    let status = says(&stage, "status", "DOWN").await?;
+    eprintln!("{status}");
+    for text in [down, status] {
+        ensure!(text.contains(&cause) && text.contains(START_CADDY), "{text}");
+        ensure!(!text.contains("deployinator logs") && !text.contains("deployinatord check"), "{text}");
+    }
+    let _front = start_front(&stage, 0).await?;
+    recovers(&stage).await?;
+    receiver.gets("web is up again").await?;
+    assert_eq!(alarms(&receiver), 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
+    let (mut stage, mut fronts, receiver) = serving(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
+    let traffic = Traffic::start(fronts[0].address);
+    // This outlasts the time after which the leader sends a message, or ends a problem.
+    let settle = async || {
+        traffic.flows().await?;
+        traffic.flows().await
+    };
+    fronts[1].reload().await?;
+    restart_agents(&mut stage).await?;
+    settle().await?;
+    assert_eq!(alarms(&receiver), 0);
+
+    fronts.pop();
+    let status = says(&stage, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
+    ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
+    ensure!(receiver.gets("Caddy on h2").await?.text.contains(START_CADDY));
+    restart_agents(&mut stage).await?;
+    settle().await?;
+    let spare = start_front(&stage, 1).await?;
+    recovers(&stage).await?;
+    settle().await?;
+    assert_eq!(alarms(&receiver), 1);
+
+    drop(spare);
+    stage.fleet.kill(1)?;
+    receiver.gets("start h2, which is unreachable").await?;
+    assert_eq!(alarms(&receiver), 2);
+    traffic.none_failed(1).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn own_balancer_is_named_by_its_address() -> Result<()> {
+    let (stage, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
+    let cause = format!("the balancer at {} {SILENT}", fronts[0].address.ip());
+    drop(fronts);
+    for text in [receiver.gets(&cause).await?.text, says(&stage, "status", &cause).await?] {
+        ensure!(text.contains("balancer.from") && !text.to_lowercase().contains("caddy"), "{text}");
+    }
+    Ok(())
+}
+
+for_setups!(rollouts_survive_a_dead_front: caddy_fleet, caddy_beside);
+async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
+    let mut site = Site::start(setup).await?;
+    let survivor = start_front(&site.stage, 0).await?;
+    let doomed = std::mem::replace(&mut site.proxy, survivor);
+    let upstreams = upstreams::from_snippets(setup.proxy, &site.stage).await?;
+    let traffic = site.traffic();
+    traffic.flows().await?;
+    drop(doomed);
+    site.roll_out("without-it").await?;
+
+    let mut rollout = site.push("it-returns", None).await?;
+    rollout.until_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining }).await?;
+    let address = spare_address(&site.stage, 1)?;
+    let _returned =
+        Proxy::start(setup.proxy, &site.stage.dir().join("returned"), address, &upstreams).await?;
+    let returned_traffic = Traffic::start(address);
+    ends_with(rollout, 0).await?;
+    returned_traffic.flows().await?;
+    for totals in returned_traffic.stop().await {
+        ensure!(totals.failed == 0, "requests failed: {totals:#?}");
+    }
+    traffic.none_failed(3).await
+}
