@@ -5,8 +5,9 @@ use std::{cell::Cell, collections::BTreeSet, fs, net::SocketAddr, os::unix::fs::
 use anyhow::{Result, ensure};
 use demo::fleet::SERVICE_PORT;
 use ociimage::fake::Layer;
+use rustix::process::Signal;
 use serde_json::json;
-use tests::{OneDaemon, Stage, done, ends_with, http, within};
+use tests::{OneDaemon, Stage, done, ends_with, http, says, within};
 use tokio::time::sleep;
 
 use crate::fixture::{image, inside, save, start};
@@ -133,6 +134,10 @@ async fn assets_from_before_the_key_stay_until_remove() -> Result<()> {
     assert_eq!(get(&stage, 0, "/assets/js/one.js").await?.1, "one");
     let saved = stage.fleet.agents[0].state.join("mirrors/web/.deployinator-assets");
     assert!(saved.exists());
+    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    daemon.replace("[service.web]", "[service.other]")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    says(&stage, "status", "no longer needed").await?;
     done(&stage, &[0], "remove web --yes").await?;
     within("the assets are deleted", async || (!saved.exists()).then_some(())).await
 }
