@@ -261,7 +261,8 @@ pub(crate) fn has_data(root: &Path) -> bool {
     has_file(root, |_| true)
 }
 
-pub(crate) fn has_more_than_placeholders(root: &Path) -> bool {
+#[must_use]
+pub fn has_more_than_placeholders(root: &Path) -> bool {
     has_file(root, |entry| PLACEHOLDERS.iter().all(|name| entry.file_name() != *name))
 }
 

@@ -3,6 +3,8 @@
 //! A shared folder stays with the service that has it, and the others get a link in [`Data::shared`]. Their own folders
 //! are left alone, so a release without the key finds them again.
 
+pub(crate) mod obstacles;
+
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -10,8 +12,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use config::{Definition, Settings};
-use model::{Release, ReleaseId, ServiceName, secrets::list};
+use config::Definition;
+use model::{ApplicationName, Release, ReleaseId, ServiceName, host::Ledger};
 
 use crate::{
     data::{self, Data},
@@ -27,13 +29,14 @@ pub struct Sharing {
     services: Vec<(ServiceName, Vec<PathBuf>)>,
     /// Unknown until the image is staged.
     working_directory: Option<PathBuf>,
+    application: Option<ApplicationName>,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the services cannot share the persistent folder {}, because there is data in both {} and {}, and folders are never \
-     merged. Stop the service whose data you do not need, and move the files out of its folder. To keep both, give the \
-     folders different names, or leave out container = {{}} for one service",
+     merged. Stop the service whose data you do not need, and move the files out of its folder. To keep both, leave out \
+     container = {{}} for one service",
     folder.display(), first.display(), second.display()
 )]
 pub(crate) struct Conflict {
@@ -45,7 +48,7 @@ pub(crate) struct Conflict {
 impl Sharing {
     #[must_use]
     pub fn of(release: &Release) -> Self {
-        Self::from_records(release.services())
+        Self { application: release.application().cloned(), ..Self::from_records(release.services()) }
     }
 
     /// A manifest can name any service, including one of another application. So only those count that have unpacked
@@ -62,6 +65,7 @@ impl Sharing {
             .retain(|(name, _)| pushed.contains(name) || Images::of(state, name).root(release).exists());
         sharing.working_directory =
             Some(ociimage::Config::read(&root).map_err(io::Error::other)?.working_directory);
+        sharing.application.clone_from(&application.record.name);
         Ok(sharing)
     }
 
@@ -70,7 +74,7 @@ impl Sharing {
             let definition = Definition::from_keys(&record.keys, &BTreeSet::new()).ok()?;
             definition.container.then(|| (record.name.clone(), definition.persistent))
         });
-        Self { services: services.collect(), working_directory: None }
+        Self { services: services.collect(), ..Self::default() }
     }
 
     /// Each folder that `service` shares, once for each other service that names it.
@@ -96,9 +100,26 @@ impl Sharing {
 
     /// The owners of the shared folders that exist already.
     pub(crate) fn owners(&self, state: &Path, service: &ServiceName) -> Vec<u32> {
-        let folders = self.folders_of(service).iter();
-        let paths = folders.filter_map(|folder| self.locate(state, service, folder).ok()?);
+        let names = self.folders_of(service);
+        // A partner that is not in this push still needs the folder's owners.
+        let before = serving(state, service).filter(|_| !self.is_other_application(state, service));
+        let has_partners = before.is_some_and(|before| !Self::of(&before).partners(service).is_empty());
+        let paths = names.iter().filter_map(|folder| {
+            let shared = self.locate(state, service, folder).ok()?;
+            shared.or_else(|| has_partners.then(|| self.data(state, service).locate(names, folder)))
+        });
+        let is_foreign = |holder: ServiceName| {
+            self.folders_of(&holder).is_empty() && self.is_other_application(state, &holder)
+        };
+        let paths = paths.filter(|path| !holder_of(state, path).is_some_and(is_foreign));
         paths.filter_map(|path| Some(path.metadata().ok()?.uid())).collect()
+    }
+
+    /// Only names can tell applications apart.
+    fn is_other_application(&self, state: &Path, service: &ServiceName) -> bool {
+        let ledger = ledger_of(state, service);
+        let theirs = ledger.front_release().and_then(Release::application);
+        self.application.as_ref().zip(theirs).is_some_and(|(own, theirs)| own != theirs)
     }
 
     /// The folder that all users of `folder` are to get. `None` if it is not shared, or none of them has it yet.
@@ -140,7 +161,7 @@ impl Sharing {
         for folder in names {
             let target = match self.locate(state, service, folder) {
                 Ok(target) => target.filter(|path| *path != data.locate(names, folder)),
-                Err(_) if is_serving(state, service, release) => continue,
+                Err(_) if has_run(state, service, release) => continue,
                 Err(conflict) => return Err(io::Error::other(conflict)),
             };
             if data.shared_target(names, folder) == target {
@@ -176,64 +197,39 @@ impl Sharing {
     }
 }
 
-fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
-    ledger::load(&ledger::service_dir(state, service)).ok()?.serving
+/// The service in whose data folder `path` is.
+pub(crate) fn holder_of(state: &Path, path: &Path) -> Option<ServiceName> {
+    path.strip_prefix(state.join(data::FOLDER)).ok()?.iter().next()?.to_str()?.parse().ok()
 }
 
-/// The release in service must always be able to restart, with the folders that it has.
+fn ledger_of(state: &Path, service: &ServiceName) -> Ledger {
+    ledger::load(&ledger::service_dir(state, service)).unwrap_or_default()
+}
+
+fn serving(state: &Path, service: &ServiceName) -> Option<Release> {
+    ledger_of(state, service).serving
+}
+
+/// Restarts and rollbacks must go ahead, with the folders that the release had.
+fn has_run(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool {
+    is_serving(state, service, release) || ledger_of(state, service).served_before.contains(release)
+}
+
 fn is_serving(state: &Path, service: &ServiceName, release: &ReleaseId) -> bool {
     serving(state, service).is_some_and(|serving| serving.id == *release)
 }
 
-/// Why the service cannot share its folders on this host. The release need not be staged.
-pub(crate) fn obstacle(settings: &Settings, service: &ServiceName, release: &Release) -> Option<String> {
-    let state = &settings.agent.state_dir;
-    let mut sharing = Sharing::of(release);
-    if sharing.folders_of(service).is_empty() || is_serving(state, service, &release.id) {
-        return None;
-    }
-    sharing.services.retain(|(name, _)| settings.services.contains_key(name));
-    let config = ociimage::Config::read(&images::staged(state, release.id.as_str()));
-    sharing.working_directory = config.ok().map(|config| config.working_directory);
-
-    let is_blocked = |name: &ServiceName| settings.services[name].programs.metadata == Some(false);
-    let partners = sharing.partners(service);
-    if let Some((folder, other)) = partners.iter().find(|(_, other)| is_blocked(other) != is_blocked(service))
-    {
-        return Some(format!(
-            "{service} and {other} share the persistent folder {}, and so their user ids, but only one has metadata = false; \
-             set it for both on the hosts, or list the folder for only one",
-            folder.display()
-        ));
-    }
-    let mut folders = sharing.folders_of(service).iter();
-    folders
-        .find_map(|folder| sharing.locate(state, service, folder).err())
-        .map(|conflict| conflict.to_string())
-}
-
-/// Names the data that the service will no longer see, because the release adds or drops the key. The text follows the
-/// host's name.
+/// Names the data that the service will no longer see, because the release adds the key. The text follows the host's name.
 #[must_use]
 pub fn key_change_warning(state: &Path, service: &ServiceName, release: &Release) -> Option<String> {
     let before = Definition::of(&serving(state, service)?, service, &BTreeSet::new()).ok()?;
     let after = Definition::of(release, service, &BTreeSet::new()).ok()?;
-    let data = Data::of(state, service);
-    match (before.container, after.container) {
-        (false, true) => Some(format!(
-            "keeps the files that {service} wrote in a former persistent folder in {}. With container = {{}}, {service} \
-             does not see them, and loses new ones at each start. To keep new files, list the folder under persistent",
-            data.kept()?.display()
-        )),
-        (true, false) => {
-            let names = &after.persistent;
-            let mut lost: Vec<_> = names.iter().filter_map(|name| data.shared_target(names, name)).collect();
-            lost.retain(|path| !data.is_used(names, path));
-            (!lost.is_empty()).then(|| {
-                let paths = list(lost.iter().map(|path| path.display()));
-                format!("keeps the shared data in {paths}, but {service} sees it only with container = {{}}")
-            })
-        }
-        _ => None,
+    if before.container || !after.container {
+        return None;
     }
+    Some(format!(
+        "keeps the files that {service} wrote in a former persistent folder in {}. With container = {{}}, {service} \
+         does not see them, and loses new ones at each start. To keep new files, list the folder under persistent",
+        Data::of(state, service).kept()?.display()
+    ))
 }

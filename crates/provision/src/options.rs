@@ -112,9 +112,9 @@ pub struct Https {
     /// Remove the service's domains from Caddy, and its balancer from the hosts.
     #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
     pub no_domain: bool,
-    /// Services that have left the fleet, whose sites go too.
+    /// Set by `remove`: the services that have left the fleet, whose sites go too.
     #[arg(skip)]
-    pub removed: Vec<ServiceName>,
+    pub removed: Option<Vec<ServiceName>>,
     #[command(flatten)]
     pub features: FeatureArgs,
 }

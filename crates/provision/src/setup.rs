@@ -111,13 +111,13 @@ pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<
 /// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
 /// the warnings about closed ports.
 pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>, Failure> {
-    update_without(session, Vec::new(), operator).await
+    update_without(session, None, operator).await
 }
 
 /// Like [`update`], and deletes the sites of the `removed` services.
 pub async fn update_without(
     session: &mut Session,
-    removed: Vec<ServiceName>,
+    removed: Option<Vec<ServiceName>>,
     operator: &str,
 ) -> Result<Vec<String>, Failure> {
     session.progress("updating the lists of hosts");

@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
+use ociimage::fake::Layer;
 use serde_json::json;
 use tests::{Stage, done, ends_with, within};
 
@@ -46,6 +47,21 @@ async fn push_warns_only_where_it_matters() -> Result<()> {
         let said = done(&stage, &[0], &format!("push {saved} --dry-run")).await?;
         let found: Vec<_> = warnings.into_iter().filter(|warning| said.contains(warning)).collect();
         assert_eq!(found, expected.as_slice(), "{keys}: {said}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s6_overlay_gets_a_warning_without_key() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    for key in ["", "container = {}"] {
+        let mut image = image("one", &format!("{HEADLESS}{key}"), &json!({ "Entrypoint": ["/init"] }));
+        let layer = Layer::default().file("init", 0o755, "#!/bin/sh\n").folder("etc/s6-overlay", 0o755);
+        image.layers.push(layer.finish());
+        let said = done(&stage, &[0], &format!("push {} --dry-run", save(&stage, &image)?)).await?;
+        for text in ["s6-overlay is not process 1", "under persistent"] {
+            assert_eq!(said.contains(text), key.is_empty(), "{said}");
+        }
     }
     Ok(())
 }

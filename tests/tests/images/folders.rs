@@ -76,23 +76,98 @@ async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     assert!(!agent.state.join("images/web/roots").exists());
     push(&stage, &format!("version = 1\n[service.worker]\n{SHARED}")).await?;
     assert_eq!(in_worker(&stage, "echo more >> storage/db; cat storage/db").await?, "tables\njob\nmore\n");
+
+    OneDaemon::new(stage.agent_program(), &agent.config).replace("[service.worker]", "")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    says(&stage, "status", "no longer needed").await?;
+    ends_with(&stage, &[], 0, "remove worker --yes --delete-data", (0, "data/web/storage")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_returns_to_the_shared_folder() -> Result<()> {
+    let stage = fleet("", "").await?;
+    push(&stage, &both(SHARED)).await?;
+    inside(&stage, "echo shared > storage/db").await?;
+    push(&stage, &both(SEPARATE)).await?;
+    in_worker(&stage, "echo own > storage/db").await?;
+    done(&stage, &[0], "rollback --service web --service worker --wait").await?;
+    assert_eq!(in_worker(&stage, "cat storage/db").await?, "shared\n");
+    assert_eq!(fs::read_to_string(stage.fleet.agents[0].state.join("data/worker/storage/db"))?, "own\n");
+    says(&stage, "status", "data/worker/storage").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sharing_starts_only_with_a_joint_push() -> Result<()> {
+    let stage = fleet("", "").await?;
+    push(&stage, &web(SHARED)).await?;
+    inside(&stage, "echo tables > storage/db").await?;
+    let worker = "command = ['sh', '-c', 'trap exit TERM; cp storage/db storage/seen; sleep 1000 & wait']";
+    let command = push_command(&stage, &format!("{}{worker}", both(SHARED)), "app")?;
+    ends_with(&stage, &[], 0, &format!("{command} --service worker"), (5, "push them together")).await?;
+
+    done(&stage, &[0], &command).await?;
+    within("the running worker reads web's file", async || {
+        inside(&stage, "grep tables storage/seen").await.ok()
+    })
+    .await
+    .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn holder_pushed_alone_keeps_sharing() -> Result<()> {
+    let stage = fleet("", "").await?;
+    // The worker creates the folder, with the ids of web.
+    let command = push_command(&stage, &both(SHARED), "app")?;
+    done(&stage, &[0], &format!("{command} --service worker --service web")).await?;
+    let command = push_command(&stage, &format!("{}# next", both(SHARED)), "app")?;
+    done(&stage, &[0], &format!("{command} --service worker")).await?;
+    inside(&stage, "echo tables > storage/db").await?;
+    assert_eq!(in_worker(&stage, "cat storage/db").await?, "tables\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_gets_the_folder_only_with_a_common_release() -> Result<()> {
+async fn holder_with_another_user_must_update_first() -> Result<()> {
+    let stage = fleet("user = 'nobody'", "").await?;
+    let reversed = |command: &str| format!("{command} --service worker --service web");
+    let command = push_command(&stage, &both(SHARED), "2000")?;
+    push_directory(&stage, &web(SEPARATE)).await?;
+    inside(&stage, "echo one > storage/db").await?;
+    ends_with(&stage, &[], 0, &reversed(&command), (5, "list web first")).await?;
+    push(&stage, &web(SEPARATE)).await?;
+    ends_with(&stage, &[], 0, &reversed(&command), (5, "list web first")).await?;
+
+    // Only the start finds that the same name has another id.
+    let mut renumbered = image("shop", &both(SHARED), &json!({ "Cmd": ["sleep", "1000"] }));
+    renumbered.layers.push(Layer::default().file("etc/passwd", 0o644, "app:x:7:7::/:/bin/sh\n").finish());
+    let failing = reversed(&format!("push {} --wait", save(&stage, &renumbered)?));
+    ends_with(&stage, &[], 0, &failing, (3, "list web first")).await?;
+    inside(&stage, "echo two >> storage/db").await?;
+
+    done(&stage, &[0], &command).await?;
+    assert_eq!(in_worker(&stage, "echo three >> storage/db; cat storage/db").await?, "one\ntwo\nthree\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_application_shares_nothing() -> Result<()> {
     let stage = fleet("", "").await?;
-    push(&stage, &web(SHARED)).await?;
-    inside(&stage, "echo tables > storage/db").await?;
-    let alone = format!("{} --service worker", push_command(&stage, &both(SHARED), "root")?);
-    ends_with(&stage, &[], 0, &alone, (0, "not in this push")).await?;
-    assert_eq!(in_worker(&stage, "ls storage").await?, "");
+    push(&stage, &format!("name = 'shop'\n{}", both(SHARED))).await?;
+    inside(&stage, "echo shop > storage/db").await?;
+    let wiki = format!("name = 'wiki'\n{}", both(SHARED));
+    let command = format!("{} --service worker --rename-from shop", push_command(&stage, &wiki, "app")?);
+    let link = "data/worker/.deployinator-shared/storage";
+    ends_with(&stage, &[], 0, &command, (5, link)).await?;
+
+    fs::remove_file(stage.fleet.agents[0].state.join(link))?;
+    done(&stage, &[0], &command).await?;
+    assert_eq!(in_worker(&stage, "echo wiki >> storage/db; cat storage/db").await?, "wiki\n");
     let ids = "cat /proc/self/uid_map";
     assert_ne!(in_worker(&stage, ids).await?, inside(&stage, ids).await?);
 
-    push(&stage, &both(SHARED)).await?;
-    assert_eq!(in_worker(&stage, "echo job >> storage/db; cat storage/db").await?, "tables\njob\n");
-    Ok(())
+    // Both have data now, which is no conflict.
+    let next = push_command(&stage, &format!("{wiki}# next"), "app")?.replace("--wait", "--dry-run");
+    done(&stage, &[0], &format!("{next} --service worker")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,6 +185,9 @@ async fn adding_the_key_never_merges_and_can_be_rolled_back() -> Result<()> {
     inside(&stage, "rm storage/db").await?;
     done(&stage, &[0], &command).await?;
     inside(&stage, "echo web >> storage/db && echo two >> uploads/file").await?;
+    let dropping = push_command(&stage, &manifest(SEPARATE), "app")?.replace("--wait", "--dry-run");
+    let said = done(&stage, &[0], &format!("{dropping} --service web")).await?;
+    assert_eq!(said.matches("shared data").count(), 1, "{said}");
     ends_with(&stage, &[], 0, "rollback --service web --service worker --wait", (0, "shared data stays"))
         .await?;
     assert_eq!(in_worker(&stage, "cat storage/db").await?, "worker\nweb\n");

@@ -98,6 +98,16 @@ pub(super) fn unused_data_notice(
         let names = folders(running).unwrap_or_default();
         unused.retain(|path| !data.is_used(&names, path) && !data.shared().is_used(&names, path));
     }
+    // After a rollback, a shared folder may stand in place of the service's own.
+    let own = Data::of(state, name);
+    let (_, definition) = roster.get(name)?.world.definitions.front()?;
+    for folder in &definition.persistent {
+        let path = own.locate(&definition.persistent, folder);
+        let is_replaced = path.canonicalize().ok() != own.locate_for(&definition, folder).canonicalize().ok();
+        if is_replaced && path.exists() && host::data::has_more_than_placeholders(&path) {
+            unused.insert(path);
+        }
+    }
     (!unused.is_empty()).then(|| {
         let paths = model::secrets::list(unused.iter().map(|path| path.display()));
         format!("keeps data of {name} that is in no persistent folder of its release: {paths}")

@@ -87,7 +87,7 @@ impl Outage {
             ),
             Balancer::RemovedFront => {
                 "no host of the fleet has that address, so stop sending visitors to it, \
-                                       and run `deployinator setup`"
+                 and run `deployinator setup`. If you added it to balancer.from, delete it there"
                     .to_owned()
             }
             Balancer::Own => {

@@ -28,11 +28,17 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
             confirm::prompt(&format!("start {service}"))?;
         }
     }
-    for_each(&services, async |service| start(context, &service, running.contains(&service), &args).await).await?;
+    for_each(&services, async |service| start(context, &service, running.contains(&service), &args).await)
+        .await?;
     for_each(&services, async |service| wait_for_service(context, service, &args.wait, Goal::In).await).await
 }
 
-async fn start(context: &mut Context, service: &ServiceName, was_running: bool, args: &Start) -> Result<u8, Failure> {
+async fn start(
+    context: &mut Context,
+    service: &ServiceName,
+    was_running: bool,
+    args: &Start,
+) -> Result<u8, Failure> {
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by.clone()).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
     let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };

@@ -255,7 +255,8 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     };
     if let Some(active) = &service.active {
         let by = active.by.as_ref().map(text::by).unwrap_or_default();
-        line(&paint.faint(&format!("since {} UTC, by {by}", date(active.began_ms))));
+        let by = if by.is_empty() { by } else { format!(", by {by}") };
+        line(&paint.faint(&format!("since {} UTC{by}", date(active.began_ms))));
         if let Some(from) = &active.provenance {
             line(&paint.faint(&format!("from {from}")));
         }

@@ -24,6 +24,8 @@ pub struct PushOptions {
     /// The policy key, if the push changes it.
     pub beside: Option<bool>,
     pub services: Vec<ServiceName>,
+    /// The `USER` of an image, if this host has the upload.
+    pub image_user: Option<String>,
 }
 
 impl PushOptions {
@@ -80,7 +82,8 @@ pub fn obstacle(
         let has_batches = next.instances_at_once.is_some_and(|batch| batch < next.instances);
         let runs_twice = is_serving && (overlaps || has_batches);
         let folders = || folder_obstacle(settings, (name, host), (release, &definition), runs_twice);
-        moved.or_else(taken).or_else(excessive).or_else(folders)
+        let sharing = || crate::sharing::obstacles::find(settings, name, release, push);
+        moved.or_else(taken).or_else(excessive).or_else(sharing).or_else(folders)
     })?;
     let lacks_port = definition.probe.is_some() && host.placed(&definition).port().is_none();
     Some(match release.service(name) {
@@ -254,9 +257,6 @@ fn folder_obstacle(
     runs_twice: bool,
 ) -> Option<String> {
     definition.persistent.first()?;
-    if let Some(obstacle) = crate::sharing::obstacle(settings, name, release) {
-        return Some(obstacle);
-    }
     let check = |folders: &Folders<'_>| {
         let moving = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
             format!(

@@ -101,10 +101,11 @@ impl Check<'_> {
                 )),
                 Some((Holder::SameService, _)) | None => (),
                 Some((Holder::OtherApplication, by)) if self.definition.container && !is_running => {
+                    let unused: Vec<&u16> = self.definition.unused_ports.iter().chain([&port]).collect();
                     found.obstacle.get_or_insert(format!(
                         "the image exposes port {port}, which is taken by {by}, so {name} could reach that program \
                          instead of its own. Make sure that the image does not use that port; a Unix socket can \
-                         replace it. Then set container = {{ unused_ports = [{port}] }} under [service.{name}] in {}",
+                         replace it. Then set container = {{ unused_ports = {unused:?} }} under [service.{name}] in {}",
                         manifest::FILE
                     ));
                 }

@@ -10,7 +10,7 @@ use config::Settings;
 use model::ServiceName;
 
 use super::{RemovalError, delete};
-use crate::{data, orphans, writable};
+use crate::{data, orphans, sharing, writable};
 
 fn folders(state: &Path, service: &ServiceName) -> [PathBuf; 2] {
     [data::FOLDER, writable::HOMES].map(|parent| state.join(parent).join(service.as_str()))
@@ -26,7 +26,7 @@ pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
 /// too. Returns what is kept.
 pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Result<Vec<String>, RemovalError> {
     let used = used_paths(settings);
-    let mut kept = Vec::new();
+    let mut kept = of_removed_partners(settings, service);
     for folder in folders(&settings.agent.state_dir, service).into_iter().filter(|it| it.exists()) {
         let is_external = |path: &Path| path.is_symlink() || is_mount_point(path);
         if folder.parent().is_some_and(is_external) || is_external(&folder) {
@@ -57,6 +57,19 @@ pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Resul
         let _ = fs::remove_dir(&folder);
     }
     Ok(kept)
+}
+
+/// The shared folders that are stored under another removed service, and go only with that one's data.
+fn of_removed_partners(settings: &Settings, service: &ServiceName) -> Vec<String> {
+    let state = &settings.agent.state_dir;
+    let own = state.join(data::FOLDER).join(service.as_str());
+    let describe = |link: PathBuf| {
+        let target = link.read_link().ok().filter(|target| target.exists())?;
+        let holder = sharing::holder_of(state, &target)?;
+        (holder != *service && !settings.services.contains_key(&holder))
+            .then(|| format!("{} (until the data of {holder} is deleted)", target.display()))
+    };
+    entries(&own).into_iter().chain(entries(&own.join(data::SHARED))).filter_map(describe).collect()
 }
 
 /// Removes the folder if it is empty. Device numbers would not reveal a bind mount.

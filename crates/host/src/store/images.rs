@@ -16,11 +16,15 @@ impl HostStore {
     /// The exposed ports of an image that this host has, even if it is not staged yet. Blocks.
     #[must_use]
     pub fn exposed_ports(&self, release: &ReleaseId) -> BTreeSet<u16> {
+        self.image_config(release).map(exposed_ports::of_image).unwrap_or_default()
+    }
+
+    /// `None` unless the release is an image that this host has. Blocks.
+    #[must_use]
+    pub fn image_config(&self, release: &ReleaseId) -> Option<ociimage::Config> {
         match &self.kind {
-            Kind::Directory(store) if release.is_image() => {
-                store.image_config(release).map(exposed_ports::of_image).unwrap_or_default()
-            }
-            _ => BTreeSet::new(),
+            Kind::Directory(store) if release.is_image() => store.image_config(release),
+            _ => None,
         }
     }
 

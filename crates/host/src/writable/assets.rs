@@ -273,7 +273,9 @@ fn is_shared(path: &Path) -> bool {
     let is_manifest = suffix.is_some_and(|suffix| {
         suffix.is_empty() || suffix.strip_prefix('-').is_some_and(|hash| hash.len() == 32)
     });
-    !is_hidden && !is_manifest && path.extension().is_none_or(|extension| extension != "php")
+    !is_hidden
+        && !is_manifest
+        && path.extension().is_none_or(|extension| ["php", "phtml", "phar"].iter().all(|it| extension != *it))
 }
 
 /// The folder `relative` in `base`, if it exists and is reached without a link.

@@ -53,7 +53,9 @@ impl Folders<'_> {
         starts: bool,
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(obstacle) = self.obstacle(definition).filter(|_| starts) {
+        if starts
+            && let Some(obstacle) = self.obstacle(definition).or_else(|| self.order_obstacle(definition))
+        {
             return Err(io::Error::other(obstacle));
         }
         let mirror = mirror_of(self.state, self.service, &image.release);

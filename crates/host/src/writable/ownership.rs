@@ -16,7 +16,10 @@ use config::Definition;
 use rustix::fs::{AtFlags, Dev, Dir, FileType, Gid, Mode, OFlags, Uid, chownat, fstat, openat};
 
 use super::{Folders, LOCK, at, parent};
-use crate::{data, sharing::Sharing};
+use crate::{
+    data,
+    sharing::{Sharing, obstacles},
+};
 
 /// Deeper entries keep their owner.
 const MAX_DEPTH: usize = 256;
@@ -44,6 +47,13 @@ impl Folders<'_> {
     /// A persistent folder that [`Self::take_over`] would take from its current user.
     pub(crate) fn to_take_over(&self, definition: &Definition) -> Option<PathBuf> {
         self.of_others(definition).find(|(path, owner)| self.may_take(path, *owner)).map(|(path, _)| path)
+    }
+
+    /// Why the service must not start before a partner. Staging cannot check this, because the partner's turn may come first.
+    pub(super) fn order_obstacle(&self, definition: &Definition) -> Option<String> {
+        let release = &self.image?.release;
+        self.of_others(definition)
+            .find_map(|(path, _)| obstacles::taken_from_holder(self.state, self.service, release, &path))
     }
 
     /// Gives this account the files of the service's previous user. No process of the service may be running.

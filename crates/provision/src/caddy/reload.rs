@@ -78,7 +78,10 @@ pub(crate) fn load(
 
     let mut write = vec![Request::Schedule(Action::ReloadCaddy)];
     write.extend(replace_files(&caddy.files, files));
-    write.extend([import(!files.is_empty()), Request::CheckCaddy]);
+    let has_sites = Caddy { files: files.clone(), ..Caddy::default() }.sites().next().is_some();
+    write.push(import(has_sites || (caddy.imports_sites() && !files.is_empty())));
+    // A stopped Caddy with a broken file of the user's must not prevent a removal.
+    write.extend((has_sites || caddy.is_running).then_some(Request::CheckCaddy));
     attempt(&write, (!caddy.is_reload_due).then_some(Request::CaddyReloaded))?;
     attempt(&[Request::ReloadCaddy { starts }, Request::CaddyReloaded], Some(Request::EndCaddyReload))
 }
@@ -88,8 +91,7 @@ fn replace_files<'a>(from: &BTreeMap<String, String>, to: &'a BTreeMap<String, S
     let mut requests = Request::replace_files(SITES_DIR, PUBLIC, from, to);
     requests.sort_by_key(|request| match request {
         Request::Write { path, .. } => (false, path.ends_with(".caddy")),
-        // The exception: an interrupted removal finds the other files through the site's own.
-        Request::Remove(path) => (true, path.ends_with(".caddy")),
+        Request::Remove(path) => (true, !path.ends_with(".caddy")),
         _ => (true, true),
     });
     requests

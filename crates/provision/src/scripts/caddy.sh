@@ -56,9 +56,11 @@ run_caddy() {
             "$(readlink "$process/cwd" || echo /)" "${program:-caddy}" "$@" --config "$caddyfile" 2>&1
 }
 
-# Whether the unit gives Caddy variables that run_caddy cannot see.
+# Whether the unit gives Caddy variables, groups or mounts that run_caddy lacks.
 has_hidden_settings() {
     caddy_unit ExecStart | grep -q -e --envfile ||
+        [ "$(caddy_unit DynamicUser)" = yes ] ||
+        [ -n "$(caddy_unit SupplementaryGroups)$(caddy_unit BindPaths)$(caddy_unit BindReadOnlyPaths)" ] ||
         { [ "$(caddy_unit MainPID)" = 0 ] && [ -n "$(caddy_unit Environment)$(caddy_unit EnvironmentFiles)" ]; }
 }
 

@@ -66,7 +66,11 @@ pub(super) async fn run(
 
     let mut sites = Vec::new();
     for front in &plan.fronts {
-        sites.extend(https::verify(session, front, args.timeout).await?);
+        match https::verify(session, front, args.timeout).await {
+            // A missing certificate must not keep a removed service's secrets on the hosts.
+            Err(failure) if args.https.removed.is_some() => session.warn(&failure.text),
+            lines => sites.extend(lines?),
+        }
     }
     let mut existing = plan.fronts.iter().flat_map(|front| &front.sites).filter(|site| !site.is_new);
     if existing.any(|site| site.backends.iter().any(|backend| !backend.optional.is_empty())) {

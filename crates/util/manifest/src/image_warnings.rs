@@ -96,7 +96,8 @@ impl Image<'_> {
         }
         (!found.is_empty()).then(|| {
             format!(
-                "unlike with Docker, {}; for Docker's behaviour, set container = {{}} in {FILE}",
+                "unlike with Docker, {}; for Docker's behaviour, set container = {{}} in {FILE}, and list all \
+                 folders with data under persistent: other changes are then lost at each start",
                 found.join(", and ")
             )
         })
@@ -111,7 +112,8 @@ impl Image<'_> {
             ));
         }
         if has_writable {
-            found.push("writable has no effect with container, where each start gets a fresh, writable copy of all files; remove it".into());
+            found.push("writable has no effect with container, where each start gets a fresh, writable copy of all files; \
+                 list folders with data under persistent, and remove it".into());
         }
         if definition.entrypoint.is_none()
             && commands(definition, tasks).any(|command| self.repeats_entrypoint(command))

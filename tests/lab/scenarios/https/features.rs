@@ -87,7 +87,7 @@ fn curl(user: &Workstation, arguments: &str) -> Result<String> {
 }
 
 async fn check_features(user: &Workstation) -> Result<()> {
-    fs::write(user.home.join("good.caddy"), "header X-Own kept\n")?;
+    fs::write(user.home.join("good.caddy"), "header X-Own kept\nerror /private 403\n")?;
     let site = format!("h1 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} {ACME} --install");
     user.setup(
         &format!("{site} --redirect www.{DOMAIN} --trusted-proxy cloudflare --directives good.caddy"),
@@ -99,6 +99,7 @@ async fn check_features(user: &Workstation) -> Result<()> {
     user.cli("push ./one --wait", 0).await?;
 
     contains(&curl(user, &format!("https://www.{DOMAIN}/a?b"))?, &[" 308", &format!("location: {SITE}a?b")])?;
+    contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
     let forged = || curl(user, &format!("{FORGED} {SITE}"));
     contains(&forged()?, &[&format!("<{} None>", net::US), "content-encoding", "x-own: kept"])?;
     for kind in ["event-stream", "html"] {

@@ -173,9 +173,10 @@ pub(crate) async fn of_this_host(
     let settings = context.configuration.on_disk().0.settings.clone();
     let folder = context.configuration.path().to_owned();
     let services = request.services.iter().map(|name| service_name(name)).collect::<Result<_, _>>()?;
-    let push = PushOptions { beside: request.beside, services };
     let store = context.store.clone();
     let check = move || {
+        let image_user = store.image_config(&release.id).map(|config| config.user);
+        let push = PushOptions { beside: request.beside, services, image_user };
         let mut exposed = store.exposed_ports(&release.id);
         exposed.extend(request.exposed_ports.iter().filter_map(|port| u16::try_from(*port).ok()));
         let ports = exposed_ports::check(&settings, &name, &release, &push, &exposed);

@@ -28,12 +28,8 @@ impl Dispatcher {
                 if theirs.is_empty() {
                     continue;
                 }
-                if push.services().all(|pushed| pushed != other) {
-                    warnings.push(format!(
-                        "{other} names the persistent folder {folder} too, but is not in this push. {service} starts \
-                         to share it only with a release that both have"
-                    ));
-                } else if service < other && own.union(&theirs).count() > 1 {
+                let is_repeated = service > other && push.services().any(|pushed| pushed == other);
+                if !is_repeated && own.union(&theirs).count() > 1 {
                     warnings.push(format!(
                         "each host has its own persistent folder {folder}, so {service} ({}) and {other} ({}) share \
                          files only on the same host. Run both on one host, or keep the data on a server",

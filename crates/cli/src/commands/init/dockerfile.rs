@@ -13,6 +13,8 @@ pub(super) struct Dockerfile {
     pub(super) ports: Vec<u16>,
     pub(super) volumes: Vec<String>,
     pub(super) health_check: Option<HealthCheck>,
+    /// The words of `ENTRYPOINT`, unless it has the shell form.
+    pub(super) entry_point: Vec<String>,
     /// It has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
     /// Its command starts Thruster on the default port, 80, whatever it exposes.
@@ -28,9 +30,12 @@ impl Dockerfile {
             .find_map(|name| Some(Self::parse(name, &read(root, name)?)))
     }
 
-    /// The first exposed port on which an image can listen.
+    /// The exposed port that the health check uses, or else the first one on which an image can listen.
     pub(super) fn port(&self) -> Option<u16> {
-        self.ports.iter().copied().find(|port| *port >= FIRST_UNPRIVILEGED_PORT)
+        let mut usable = self.ports.iter().copied().filter(|port| *port >= FIRST_UNPRIVILEGED_PORT);
+        let is_checked =
+            |port: &u16| self.health_check.as_ref().is_some_and(|it| it.path(Some(*port)).is_some());
+        usable.clone().find(is_checked).or_else(|| usable.next())
     }
 
     /// The first exposed port, if all are privileged.
@@ -76,6 +81,10 @@ impl Dockerfile {
                 }
                 ("HEALTHCHECK", _) => current.health_check = HealthCheck::parse(line),
                 ("CMD" | "ENTRYPOINT", _) => {
+                    if instruction.eq_ignore_ascii_case("ENTRYPOINT") {
+                        let list = serde_json::from_str(&line.trim_start()[instruction.len()..]);
+                        current.entry_point = list.unwrap_or_default();
+                    }
                     current.has_command = true;
                     current.starts_thruster = line.split([' ', '"', '/']).any(|word| word == "thrust")
                         && !text.contains("HTTP_PORT");

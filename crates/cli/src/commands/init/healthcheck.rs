@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use model::Policy;
 use toml::Value;
 
 use super::command::{Words, from_shell};
@@ -9,6 +10,7 @@ use super::command::{Words, from_shell};
 /// Docker's default.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_TIMEOUT_SECS: u64 = 60;
+const PROCESS_TOOLS: [&str; 6] = ["pgrep", "pidof", "ps", "kill", "supervisorctl", "s6-svstat"];
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "0.0.0.0"];
 /// Options of curl and wget that change the request, or the answers that pass.
 const REQUEST_OPTIONS: [&str; 8] = ["-H", "--header", "-u", "--user", "-X", "--request", "-d", "--data"];
@@ -17,40 +19,72 @@ const REQUEST_OPTIONS: [&str; 8] = ["-H", "--header", "-u", "--user", "-X", "--r
 pub(super) struct HealthCheck {
     command: Words,
     timeout: Duration,
+    start_period: Option<Duration>,
 }
 
 impl HealthCheck {
     /// Parses the whole instruction. Returns `None` for `HEALTHCHECK NONE`.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let (options, command) = line.split_at(line.to_ascii_uppercase().find("CMD")? + "CMD".len());
-        let timeout = options.split_whitespace().find_map(|option| option.strip_prefix("--timeout="));
-        let timeout = timeout.and_then(|it| humantime::parse_duration(it).ok()).filter(|it| !it.is_zero());
+        let duration = |name: &str| {
+            let value = options.split_whitespace().find_map(|option| option.strip_prefix(name))?;
+            humantime::parse_duration(value).ok().filter(|it| !it.is_zero())
+        };
+        let timeout = duration("--timeout=").unwrap_or(DEFAULT_TIMEOUT);
         let command = command.trim().trim_end_matches("|| exit 1").trim_end();
         let command: Words = serde_json::from_str(command).unwrap_or_else(|_| from_shell(command));
-        (!command.is_empty()).then_some(Self { command, timeout: timeout.unwrap_or(DEFAULT_TIMEOUT) })
+        (!command.is_empty()).then_some(Self { command, timeout, start_period: duration("--start-period=") })
     }
 
-    /// The value of `probe`, for an image that exposes `port`.
-    pub(super) fn probe(&self, port: Option<u16>) -> String {
+    /// The value of `probe`, for an image that exposes `port`. `None` if the check cannot pass in another container.
+    pub(super) fn probe(&self, port: Option<u16>) -> Option<String> {
+        let mut words = self.command.iter().flat_map(|word| word.split([' ', '/']));
         let check = match self.path(port) {
             Some(path) => format!("kind = \"http\", path = {}", Value::from(path)),
-            None => format!("kind = \"command\", command = {}", Value::from(self.command.clone())),
+            None if words.any(|word| PROCESS_TOOLS.contains(&word)) => return None,
+            None => format!("kind = \"command\", command = {}", Value::from(self.command_on_port(port))),
         };
-        format!("{{ {check}, timeout = \"{}s\" }}", self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS))
+        Some(format!("{{ {check}, timeout = \"{}s\" }}", self.timeout.as_secs().clamp(1, MAX_TIMEOUT_SECS)))
     }
 
-    pub(super) fn note(&self, port: Option<u16>) -> &'static str {
-        match self.path(port) {
-            Some(_) => "the HEALTHCHECK became an HTTP probe, which needs status 200 and follows no redirect",
-            None => {
-                "the HEALTHCHECK runs every second in a container of its own: it must connect to $PORT, and sees no \
-                 processes or temporary files of the service"
+    /// Makes the URLs in a shell command follow `PORT`.
+    fn command_on_port(&self, exposed: Option<u16>) -> Words {
+        let mut command = self.command.clone();
+        if let [_, option, script] = &mut command[..]
+            && option == "-c"
+            && !script.contains('\'')
+        {
+            for host in LOCAL_HOSTS {
+                for end in ['/', ' '] {
+                    let fixed = format!("{host}:{}{end}", exposed.unwrap_or(80));
+                    *script = script.replace(&fixed, &format!("{host}:$PORT{end}"));
+                }
             }
         }
+        command
+    }
+
+    pub(super) fn notes(&self, port: Option<u16>) -> Vec<String> {
+        let kind = if self.path(port).is_some() {
+            "the HEALTHCHECK became an HTTP probe, which needs status 200 and follows no redirect"
+        } else if self.probe(port).is_some() {
+            "the HEALTHCHECK runs every second in a container of its own: it must connect to $PORT, and sees no \
+             processes or temporary files of the service"
+        } else {
+            "the HEALTHCHECK is left out, because a probe sees no processes of the service"
+        };
+        let slow_start = self.start_period.filter(|period| *period > Policy::default().deadlines.healthy);
+        let slow_start = slow_start.map(|period| {
+            format!(
+                "for its start period, set deadlines.healthy = \"{}s\" in a policy file",
+                period.as_secs()
+            )
+        });
+        [kind.to_owned()].into_iter().chain(slow_start).collect()
     }
 
     /// The path of a plain request to the service itself. An HTTP probe is cheaper than a command, and follows `PORT`.
-    fn path(&self, exposed: Option<u16>) -> Option<String> {
+    pub(super) fn path(&self, exposed: Option<u16>) -> Option<String> {
         let line = self.command.join(" ").replace(['"', '\''], "");
         let mut words = line.trim_start_matches("sh -c exec ").split_whitespace();
         let is_client = matches!(words.next()?.rsplit('/').next(), Some("curl" | "wget"));

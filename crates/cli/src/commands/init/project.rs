@@ -217,8 +217,15 @@ impl Project {
         if let Some(check) = &dockerfile.health_check
             && self.services.iter().any(|service| service.is_web)
         {
-            self.probe = Some(check.probe(self.port));
-            self.notes.push(check.note(self.port).into());
+            self.probe = check.probe(self.port);
+            self.notes.extend(check.notes(self.port));
+        }
+        // Commands follow the entry point, so they must not repeat it.
+        let entry_point = &dockerfile.entry_point;
+        for command in self.services.iter_mut().map(|it| &mut it.command).chain(&mut self.migrate) {
+            if command.len() > entry_point.len() && command.starts_with(entry_point) {
+                command.drain(..entry_point.len());
+            }
         }
         self.writable.clear();
         dockerfile.volumes.iter().for_each(|volume| self.add_volume(volume));

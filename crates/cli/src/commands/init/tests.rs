@@ -85,7 +85,8 @@ fn a_dockerfile_supplies_the_command_and_the_port() {
     // Rails's own command listens on port 80.
     let dockerfile = ("Dockerfile", "FROM ruby\nEXPOSE 80\nCMD [\"./bin/thrust\"]");
     let text = manifest(&[dockerfile, ("config/application.rb", ""), ("bin/rails", "")]);
-    assert!(text.contains("\ncommand = [\"bundle\", \"exec\", \"puma\"]\nport = 8080"), "{text}");
+    assert!(text.contains("\ncommand = [\"bundle\", \"exec\", \"puma\"]\ncontainer = {}"), "{text}");
+    assert!(text.contains("\nport = 8080"), "{text}");
 }
 
 #[test]
@@ -364,7 +365,10 @@ fn healthcheck_becomes_the_probe() {
             r#""http", path = "/a", timeout = "60s""#,
         ),
         ("CMD curl http://localhost:9090/admin", r#"["curl", "http://localhost:9090/admin"]"#),
-        ("CMD curl localhost:5000 | grep ok", r#"["sh", "-c", "curl localhost:5000 | grep ok"]"#),
+        ("CMD curl localhost:5000 | grep ok", r#"["sh", "-c", "curl localhost:$PORT | grep ok"]"#),
+        ("CMD pgrep httpd", r#"probe = { kind = "tcp" }"#),
+        ("CMD curl localhost:8000/\nEXPOSE 8000", "port = 8000"),
+        ("--start-period=5m CMD true", r#"deadlines.healthy = "300s""#),
         ("CMD curl -H Host:a localhost:5000", r#"["curl", "-H","#),
         ("CMD true\nHEALTHCHECK NONE", r#"probe = { kind = "tcp" }"#),
     ] {
@@ -390,4 +394,10 @@ fn assets_are_set_only_where_the_key_is_enough() {
     for files in [&RAILS[..], &laravel[..3], &next, &[MANAGE]] {
         assert!(!manifest(files).contains("assets"), "{files:?}");
     }
+}
+
+#[test]
+fn commands_do_not_repeat_the_entry_point() {
+    let files = [("Dockerfile", "FROM a\nENTRYPOINT [\"/server\"]"), ("Procfile", "worker: /server jobs")];
+    assert_output(&files, &[r#"command = ["jobs"]"#]);
 }

@@ -133,7 +133,7 @@ impl ManagedHosts {
             wait::until(context, host.as_str(), timeout, loading).await?;
         }
         if self.reloads_caddy {
-            let updated = provision::setup::update_without(&mut self.session, leaving, &by.name).await;
+            let updated = provision::setup::update_without(&mut self.session, Some(leaving), &by.name).await;
             updated.map_err(|failure| Failure { next: None, ..failure })?;
         }
         Ok(())

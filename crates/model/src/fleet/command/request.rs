@@ -14,6 +14,7 @@ use crate::{
 /// An operator or CI request for one service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "requests are short-lived, and most are pushes")]
 pub enum Request {
     /// Move the service to this release.
     Push {

@@ -13,6 +13,12 @@ const BUFFER_SMALL_BODIES: &str =
 \tvars @small body {http.request.body}
 ";
 
+/// Directives such as `basicauth` refuse a request with an error, which must not become the maintenance page.
+const PASS_REFUSALS: &str = "\t\t@failed expression `{http.error.status_code} >= 500`
+\t\t@refused expression `{http.error.status_code} < 500`
+\t\trespond @refused \"{http.error.status_text}\" {http.error.status_code}
+";
+
 /// `is_recent` is whether Caddy is 2.9 or later.
 pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
     let mut tls = String::new();
@@ -21,20 +27,21 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
             site.acme_root.as_ref().map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
         tls = format!("\ttls {{\n\t\tca {directory}\n{}\t}}\n", root.unwrap_or_default());
     }
+    let (refusals, failed) = if site.directives.is_some() { (PASS_REFUSALS, " @failed") } else { ("", "") };
     format!(
         r#"{first_line}
 # "deployinator setup" rewrites this file.
 {domains} {{
 {tls}{features}{BUFFER_SMALL_BODIES}{proxy}
 	handle_errors {{
-		method GET
+{refusals}		method GET
 		rewrite * /{page}
 		request_header -If-Modified-Since
 		request_header -If-None-Match
 		request_header -Range
 		header Cache-Control no-store
-		header Retry-After 30
-		header Deployinator-Maintenance 1
+		header{failed} Retry-After 30
+		header{failed} Deployinator-Maintenance 1
 		root * {SITES_DIR}
 		file_server {{
 			status 503

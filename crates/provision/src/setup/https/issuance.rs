@@ -77,10 +77,13 @@ impl Issuance<'_> {
                 "{}. Caddy also retries by itself; once the cause is fixed, `systemctl reload caddy` on {name} tries at once",
                 self.advice(site, domain, &report)
             );
+            reload::warn(self.session, self.front);
             return Err(self.failure(Exit::Failed, domain, &cause, &next));
         }
         // After a failure, Caddy waits up to hours before its next attempt. A reload makes it try now.
-        reload::warn(self.session, self.front);
+        reload::confirm(self.session, [self.front], true).map_err(|_| {
+            self.failure(Exit::Failed, domain, "Caddy was not reloaded", "wait for its next attempt")
+        })?;
         let requests = [Request::CheckCaddy, Request::ReloadCaddy { starts: false }, wait(since)];
         self.is_reloaded = true;
         self.run(&requests)

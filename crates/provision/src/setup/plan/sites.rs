@@ -47,7 +47,7 @@ impl Planner<'_> {
                     .push(host);
             }
         }
-        sites.retain(|service, _| !self.args.https.removed.contains(service));
+        sites.retain(|service, _| self.args.https.removed.iter().flatten().all(|removed| removed != service));
         let (Some(service), options) = (&self.https.service, &self.args.https) else {
             return Ok(sites.into_values().collect());
         };
@@ -87,6 +87,7 @@ impl Planner<'_> {
             // A missing site is no error, so that an interrupted run can be repeated.
             sites.remove(service);
         } else if let Some(wanted) = sites.get_mut(service) {
+            wanted.site.forwards_challenges &= fronts.len() > 1;
             wanted.fronts = fronts;
         } else if changes_site && is_known {
             return Err(Failure::new(
@@ -297,6 +298,16 @@ port = {port}
                 |wanted: &&Wanted<'_>| wanted.fronts.iter().any(|front| front.name() == host.name());
             let own = sites.iter().filter(is_front).map(|wanted| self.plan_site(wanted, &host.name(), plans));
             let mut front = Front { host: host.clone(), sites: own.collect(), warnings: Vec::new() };
+            // The directives may restrict access, so the site must not be written without them.
+            if let Some(FrontSite { site, .. }) =
+                front.sites.iter().find(|it| it.site.features.has_directives && it.directives.is_none())
+            {
+                let next = format!(
+                    "pass them again: `deployinator setup --service {} --directives FILE`",
+                    site.service
+                );
+                return Err(host.refusal(&format!("{} is missing", site.directives_file()), &next));
+            }
             if front.is_requested() {
                 front.warnings = preflight::check(&front, self.args.https.install)?;
             }
@@ -308,6 +319,8 @@ port = {port}
                 fronts.push(front);
             }
         }
+        // An old Caddy is the likeliest to reject a directive.
+        fronts.sort_by_key(|front| front.host.facts.caddy.is_recent());
         // A new front host asks for its certificate at once, so the others must already forward its challenges.
         fronts.sort_by_key(|front| front.sites.iter().any(|site| front.gains(site)));
         Ok(fronts)

@@ -70,6 +70,17 @@ pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Fa
                 target.host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), &others))
             {
                 if let Some(warning) = check_departure(session, &target.host, &site, &others).await? {
+                    let next = format!(
+                        "send its visitors to another front host, and run `deployinator setup --service {} --no-front {}`",
+                        site.service, target.name
+                    );
+                    let own = session.addresses(&target.host).await;
+                    for domain in &site.domains {
+                        // It may be the active holder of a floating address.
+                        if !provision::resolve(&domain.to_string()).await.is_disjoint(&own) {
+                            return Err(target.host.refusal(&format!("{domain} still points to it"), &next));
+                        }
+                    }
                     warn(&warning);
                 }
             }
