@@ -120,6 +120,11 @@ pub struct Https {
 }
 
 impl Https {
+    /// Release 0.4.0 moved a site with these options, so the checks for several front hosts may only warn.
+    pub(crate) fn may_be_move(&self) -> bool {
+        !self.domains.is_empty() && self.fronts.len() <= 1
+    }
+
     /// The domains of `--domain`, or else those that the site has.
     pub(crate) fn domains_or(&self, site: Option<&Site>) -> Vec<Domain> {
         site.filter(|_| self.domains.is_empty()).map_or(&self.domains, |site| &site.domains).clone()

@@ -219,7 +219,7 @@ async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result
         && draft.hosts.iter().all(|host| host.forbidden_ports.is_empty());
     if !(args.ssh.dry_run && would_open) {
         for front in &draft.fronts {
-            https::ports::check(session, front, &inputs.status, &mut inputs.findings)?;
+            https::ports::check(session, &args.https, front, &inputs.status, &mut inputs.findings)?;
         }
     }
     inputs.findings.closed_ports.iter().for_each(|warning| session.warn(warning));

@@ -194,7 +194,8 @@ async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Resu
         };
         let command = format!("--domain {DOMAIN} --front h2 --install");
         firewall("tcp dport 80 reject with tcp reset")?;
-        contains(&user.setup(&command, 5).await?, &["allow TCP port 80 from h1 on h2", "no host was changed"])?;
+        contains(&user.setup(&format!("{command} --dry-run"), 0).await?, &["allow TCP port 80 from h1 on h2"])?;
+        contains(&user.setup("--front h2 --install", 5).await?, &["allow TCP port 80 from h1 on h2", "no host was changed"])?;
 
         // h2 cannot reach the CA.
         firewall("accept")?;

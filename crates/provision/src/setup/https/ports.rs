@@ -5,11 +5,18 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use api::{Exit, Failure, v1::StatusResponse};
 
 use super::{Backend, Front, FrontSite};
-use crate::{Report, Request, Session, facts::Host, join, options::Destination, setup::plan::Findings};
+use crate::{
+    Report, Request, Session,
+    facts::Host,
+    join,
+    options::{Destination, Https},
+    setup::plan::Findings,
+};
 
 /// Refuses a closed port of a new site, front host or host, and warns of other closed ports.
 pub(in crate::setup) fn check(
     session: &Session,
+    options: &Https,
     front: &Front,
     status: &StatusResponse,
     findings: &mut Findings,
@@ -17,7 +24,7 @@ pub(in crate::setup) fn check(
     let from = front.host.name();
     for site in &front.sites {
         let service = &site.site.service;
-        check_peers(session, front, site, findings)?;
+        check_peers(session, options, front, site, findings)?;
         let is_rolling = status.service(service.as_str()).is_some_and(|it| it.active.is_some());
         let closed = closed_ports(session, &front.host, site, is_rolling)?;
         let Some((first, _)) = closed.first() else { continue };
@@ -56,6 +63,7 @@ pub(in crate::setup) fn check(
 /// Tests the port to which a front host forwards ACME challenges.
 fn check_peers(
     session: &Session,
+    options: &Https,
     front: &Front,
     site: &FrontSite,
     findings: &mut Findings,
@@ -78,11 +86,11 @@ fn check_peers(
             peer.address
         );
         let allow = format!("allow TCP port 80 from {from} on {to}");
-        if peer.is_new || front.gains(site) {
+        if (peer.is_new || front.gains(site)) && !options.may_be_move() {
             let next = format!("{allow}; then run the same command again");
             return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
-        findings.closed_ports.push(format!("{text}, whose certificate may expire: {allow}"));
+        findings.closed_ports.push(format!("{text}, which may get no new certificate: {allow}"));
     }
     Ok(())
 }

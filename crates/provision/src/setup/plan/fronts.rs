@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Let's Encrypt issues five certificates a week for a name. That leaves two for replacing hosts.
-const FRONT_LIMIT: usize = 3;
+pub(super) const FRONT_LIMIT: usize = 3;
 
 impl Planner<'_> {
     /// The front hosts of a site after `--front` and `--no-front`.
@@ -22,7 +22,7 @@ impl Planner<'_> {
             hosts.partition(|host| host.facts.caddy.site(service).is_some());
         added.retain(|host| self.https.fronts.contains(&host.name()));
         fronts.extend(&added);
-        if fronts.len() > FRONT_LIMIT && !added.is_empty() {
+        if fronts.len() > FRONT_LIMIT && !added.is_empty() && !self.args.https.may_be_move() {
             let text = format!(
                 "{service} would have the front hosts {}. The limit is {FRONT_LIMIT}, because each needs its own \
                  certificate, and Let's Encrypt issues five a week",

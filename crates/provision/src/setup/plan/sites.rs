@@ -311,6 +311,10 @@ port = {port}
             if front.is_requested() {
                 front.warnings = preflight::check(&front, self.args.https.install)?;
             }
+            if front.sites.iter().any(|it| it.is_requested && it.peers.len() >= super::fronts::FRONT_LIMIT) {
+                let text = "more than three front hosts can exceed Let's Encrypt's limits; drop one with `--no-front NAME`";
+                front.warnings.push(text.to_owned());
+            }
             if front.sites.iter().any(|it| it.is_requested || self.is_named_fast(&it.site.service)) {
                 front.warnings.extend(preflight::logged_checks(&front));
             }

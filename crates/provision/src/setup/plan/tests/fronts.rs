@@ -38,6 +38,8 @@ fn fourth_front_must_replace_another() {
     let fleet = fleet_with_fronts("h1,h2,h3");
     fleet.assert_refused("--service web --front h4", "The limit is 3");
     fleet.plan("--service web --front h4 --no-front h1").unwrap();
+    let moved = fleet.whole_plan("--service web --domain shop.example.com --front h4").unwrap();
+    assert!(moved.fronts.iter().any(|front| front.warnings.concat().contains("more than three")));
 }
 
 #[test]
