@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
-use tests::{PATIENCE, Stage, done, host, says, service_pids, signal, typed, within};
+use tests::{PATIENCE, Stage, done, host, says, signal, typed, within};
 use tokio::{process::Command, time::timeout};
 
 async fn with_two_instances(hosts: usize) -> Result<Stage> {
@@ -50,7 +50,10 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     says(&stage, "status", "in service, memory 1").await?;
     says(&stage, "status --output json", "\"memory_bytes\":1").await?;
 
-    let pid = service_pids(&stage.fleet.agents[1])[1];
+    // The orphans are children of the keepers too.
+    let status = stage.fleet.status().await?;
+    let pid =
+        host(&status, "h2").and_then(|it| it.health.as_ref()?.instances[1].pid).context("an instance")?;
     signal(Pid::from_raw(pid.cast_signed()).context("a pid")?, Signal::KILL)?;
     says(&stage, "status", "restarted once").await?;
     Ok(())

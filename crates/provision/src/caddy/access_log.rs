@@ -56,5 +56,8 @@ pub fn read(
 ) -> Result<Vec<Entry>, HostError> {
     let request = Request::ReadAccessLog { service, min_status, count };
     let report = session.run(&front.ssh, "read the access log", &[request])?;
-    Ok(report.all("request").filter_map(|line| serde_json::from_str(line).ok()).collect())
+    let entries = report.all("request").filter_map(|line| serde_json::from_str::<Entry>(line).ok());
+    let is_from_setup =
+        |it: &LoggedRequest| it.method == "HEAD" && it.uri == "/" && it.remote_ip == "127.0.0.1";
+    Ok(entries.filter(|entry| !is_from_setup(&entry.request)).collect())
 }

@@ -119,7 +119,9 @@ impl Front {
 pub(super) fn apply(session: &Session, front: &Front) -> Result<(), Failure> {
     let name = front.host.name();
     if front.sites.is_empty() {
-        session.progress(&format!("{name}: removing the site from Caddy"));
+        let rest =
+            if front.host.facts.caddy.is_ours() { ", and uninstalling it with its certificates" } else { "" };
+        session.progress(&format!("{name}: removing the site from Caddy{rest}"));
         return reload::remove_sites(session, &front.host);
     }
     let installed = install(session, front)?;

@@ -69,6 +69,10 @@ impl Checkers {
             known.add_gap(now.saturating_sub(known.last).min(longest_gap));
             return known.answered(settings, failure, says_up, now);
         }
+        if origin.listed {
+            // Its address has just been added to `from`.
+            self.0.retain(|known| known.origin.listed || known.origin.source != origin.source);
+        }
         let limit = if origin.listed { LISTED_LIMIT } else { UNLISTED_LIMIT };
         if self.0.iter().filter(|known| known.origin.listed == origin.listed).count() < limit {
             let mut new = Checker::new(origin, now);

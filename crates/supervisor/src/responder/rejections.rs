@@ -54,6 +54,11 @@ impl Rejections {
         }
     }
 
+    /// A balancer that sends valid checks still closes a connection unused now and then, as in a reload.
+    pub(super) fn forget_empty(&mut self, source: IpAddr) {
+        self.0.retain(|sender, (known, _)| *sender != source || known.cause != Cause::NoRequest.to_string());
+    }
+
     pub(super) fn recent(&self, now: Duration) -> Vec<Rejection> {
         self.0.values().filter(|(_, expires)| now < *expires).map(|(it, _)| it.clone()).collect()
     }
@@ -86,5 +91,16 @@ mod tests {
         assert_eq!(rejections.recent(later).len(), SENDERS_LIMIT + 1);
         assert_eq!(rejections.recent(MIN_LIFETIME), [from([10, 0, 0, 9], true)]);
         assert_eq!(rejections.recent(MIN_LIFETIME + later), []);
+    }
+
+    #[test]
+    fn valid_check_clears_only_an_empty_connection() {
+        let source = IpAddr::from([10, 0, 0, 9]);
+        for (cause, left) in [(Cause::NoRequest, 0), (Cause::Tls, 1)] {
+            let rejection = Rejection { source, listed: true, cause: cause.to_string() };
+            let mut rejections = Rejections([(source, (rejection, MIN_LIFETIME))].into());
+            rejections.forget_empty(source);
+            assert_eq!(rejections.recent(Duration::ZERO).len(), left);
+        }
     }
 }

@@ -173,6 +173,7 @@ impl State {
             ports.keys().find_map(failure_of)
         };
         let passes = failure.is_none();
+        self.rejections.forget_empty(checker.0.source);
         self.checkers.record(&self.settings, checker, failure, now);
         passes
     }
