@@ -68,8 +68,10 @@ async fn s57_a_second_application_is_added_and_removed_under_load() -> Result<()
         remove("Delete its data").await?;
         ensure!(files_with(user, 0, "cached-marker")?.is_empty(), "the data is left");
         for host in 0..2 {
-            let left = user
-                .shell(host, "pgrep -af 'services/(blog|redis)|[r]edis-server'; getent passwd blog; true")?;
+            let left = user.shell(
+                host,
+                "set +e; pgrep -af 'services/(blog|redis)|[r]edis-server'; getent passwd blog; true",
+            )?;
             ensure!(left.is_empty(), "{left}");
         }
         let status = user.cli("status --check", 0).await?;
