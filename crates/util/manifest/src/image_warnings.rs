@@ -67,7 +67,7 @@ struct Image<'a> {
 }
 
 impl Image<'_> {
-    /// What the key `container` would change for this service. Differences that every image has are left out.
+    /// The service's differences from Docker without the key `container`, except those of every image.
     fn differences(&self, definition: &Definition, tasks: &Tasks) -> Option<String> {
         let Config { entrypoint, cmd, .. } = self.config;
         let mut found = Vec::new();
@@ -137,7 +137,7 @@ impl Image<'_> {
         self.volumes_outside(&folders).into_iter().map(describe).collect()
     }
 
-    /// Leaves out temporary folders, in which nobody expects data to last.
+    /// The volumes outside `folders`, except temporary ones.
     fn volumes_outside(&self, folders: &[PathBuf]) -> Vec<&PathBuf> {
         let folders = folders.iter().map(PathBuf::as_path).chain(TEMPORARY_FOLDERS.map(Path::new));
         let folders: Vec<_> = folders.filter_map(|folder| self.resolve(folder)).collect();
