@@ -63,6 +63,26 @@ async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn leader_without_majority_fails_a_push_within_five_seconds() -> Result<()> {
+    let (mut stage, _) = Stage::serving(3).await?;
+    let source = stage.release(&Recipe::good("release-2"))?;
+    let leader = stage.leader().await?;
+    for follower in (0..3).filter(|index| *index != leader) {
+        stage.fleet.kill(follower)?;
+    }
+    for _ in 0..2 {
+        let began = Instant::now();
+        let refusal =
+            stage.push_at(leader, &source, Some(policy())).await?.expect_err("there is no majority");
+        let took = began.elapsed();
+        assert!(took < Duration::from_secs(5), "deadline has elapsed: told after {took:?}: {refusal:?}");
+        assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let pids = stage.pids().await?;

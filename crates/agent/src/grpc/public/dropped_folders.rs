@@ -23,7 +23,7 @@ const CONCURRENT_CALLS: usize = 32;
 impl Dispatcher {
     pub(super) async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
         // Without a status there is no leader, and the request fails too.
-        let status = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
+        let status = self.status_before_proposal(Some(service)).await;
         match (self.membership(), status.services.into_iter().next()) {
             (Ok(membership), Some(status)) => of_service(&membership.link, service, status, release).await,
             _ => Vec::new(),

@@ -92,7 +92,7 @@ impl Dispatcher {
         let membership = self.membership()?;
         let link = &membership.link;
         // Without a status there is no leader, and the push fails too.
-        let fleet = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
+        let fleet = self.status_before_proposal(Some(service)).await;
         let Some(status) = fleet.services.into_iter().next() else { return Ok((Vec::new(), Answers::new())) };
         let request = v1::CheckDefinitionRequest {
             version: VERSION,

@@ -1,6 +1,7 @@
 //! Read-only calls that any agent accepts. Each defines how to forward the call and how to answer it locally.
 
 use api::{Call, v1};
+use model::ServiceName;
 use tonic::Status;
 
 use super::{
@@ -16,7 +17,10 @@ use super::{
 };
 use crate::{
     membership::local_view::local_view,
-    status::response::{status, status_of},
+    status::{
+        Source,
+        response::{status, status_of},
+    },
 };
 
 impl Dispatcher {
@@ -42,6 +46,21 @@ impl Dispatcher {
     /// Queries the status of one service, or of all, on this agent's own behalf.
     pub(crate) async fn own_status(&self, service: Option<String>) -> Result<v1::StatusResponse, Status> {
         self.query_status(self.internal_call(Call::Status, v1::StatusRequest { service })).await
+    }
+
+    /// The status for the checks before a proposal; empty if there is none.
+    ///
+    /// A leader does not confirm its majority first. The proposal does that, and two waits would delay the news that
+    /// there is no quorum.
+    pub(super) async fn status_before_proposal(&self, service: Option<&ServiceName>) -> v1::StatusResponse {
+        let response = match (self.context().leadership.view(), self.membership()) {
+            (Some(view), Ok(membership)) => {
+                status(self.context(), &membership.link, service, Source::Leader(view))
+            }
+            // Boxed, or the future of a push is nested too deeply for the compiler.
+            _ => Box::pin(self.own_status(service.map(ToString::to_string))).await,
+        };
+        response.unwrap_or_default()
     }
 
     /// The rollouts of a service.

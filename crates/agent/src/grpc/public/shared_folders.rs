@@ -14,7 +14,7 @@ impl Dispatcher {
         if push.services().all(|service| sharing.partners(service).is_empty()) {
             return Vec::new();
         }
-        let fleet = Box::pin(self.own_status(None)).await.unwrap_or_default();
+        let fleet = self.status_before_proposal(None).await;
         let hosts_of = |service: &ServiceName| -> BTreeSet<&str> {
             let hosts = fleet.service(service.as_str()).into_iter().flat_map(|status| &status.hosts);
             hosts.map(|status| status.host.as_str()).collect()
