@@ -23,6 +23,11 @@ let
       default = null;
       description = "The account that the service runs as, from `users.users`. Defaults to the agent's, root.";
     };
+    options.jobs = mkOption {
+      type = types.nullOr types.bool;
+      default = null;
+      description = "Set to `false` to run none of the service's scheduled jobs on this host.";
+    };
     options.metadata = mkOption {
       type = types.nullOr types.bool;
       default = null;

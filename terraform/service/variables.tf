@@ -220,7 +220,7 @@ variable "metadata" {
 variable "settings" {
   type        = string
   default     = ""
-  description = "Additional TOML for [service.NAME], such as `beside_fallback = true`. Any program on the hosts can read it, so include no secrets."
+  description = "Additional TOML for [service.NAME], such as `jobs = false` or `beside_fallback = true`. Any program on the hosts can read it, so include no secrets."
 }
 
 variable "tags" {

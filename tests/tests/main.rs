@@ -31,6 +31,7 @@ mod init;
 mod install_script;
 mod instances;
 mod instances_at_once;
+mod jobs;
 mod kept_releases;
 mod logs;
 mod look_ahead;

@@ -252,3 +252,17 @@ async fn store_paths_share_their_assets() -> Result<()> {
     assert_eq!(fs::read_to_string(folders[1].join("one.js"))?, "one\n");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_runs_from_store_path() -> Result<()> {
+    let nixery = Home(Nixery::new());
+    let stage = formed(&nixery, 1).await?;
+    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let manifest =
+        "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
+    let script = format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");
+    let path = nixery.offer(&Recipe { script, ..recipe(&nixery.path("runs"))? });
+    let push = stage.push(&path, policy()).await?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    tests::ends_with(&stage, &[], 0, "run --job report", (0, "from the store")).await.map(drop)
+}

@@ -127,6 +127,24 @@ async fn delete_data_keeps_shared_and_linked_folders() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn delete_data_keeps_the_folder_of_a_stopped_partner() -> Result<()> {
+    let stage = fixture(1).await?;
+    let data = stage.fleet.agents[0].state.join("data");
+    done(&stage, &[0], "stop mailer --reason test --wait").await?;
+    declare(&stage, 0, &[]).await?;
+    let delete_blog = "remove blog --yes --delete-data";
+    ends_with(&stage, &[], 0, delete_blog, (0, "uploads (used by mailer)")).await?;
+    done(&stage, &[0], "remove mailer --yes").await?;
+    done(&stage, &[0], delete_blog).await?;
+    assert!(data.join("mailer/uploads/photo").exists());
+
+    done(&stage, &[0], "remove blog mailer --yes --delete-data").await?;
+    assert!(!data.join("blog").exists() && !data.join("mailer").exists());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_unreachable_host_deletes_the_service_when_it_returns() -> Result<()> {
     let mut stage = fixture(3).await?;
     declare(&stage, 2, &[]).await?;

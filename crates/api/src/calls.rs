@@ -98,6 +98,7 @@ table! {
     Events                 Viewer    Member         ReadOnly    false   5
     Logs                   Viewer    Receiver       ReadOnly    false   5
     Run                    Operator  Receiver       Never       false   120
+    RunJob                 Operator  Leader         Never       false   5
     ListRuns               Operator  Receiver       ReadOnly    false   5
     ReadRun                Operator  Receiver       ReadOnly    false   5
     StopRun                Operator  Receiver       Idempotent  false   30
@@ -198,6 +199,7 @@ macro_rules! operations {
             set_schema SetSchemaRequest SetSchema,
             release_quarantine ReleaseQuarantineRequest ReleaseQuarantine,
             break_lock BreakLockRequest BreakLock,
+            run_job RunJobRequest RunJob,
             exclude_host HostRequest ExcludeHost,
             include_host HostRequest IncludeHost,
             drain_host HostRequest DrainHost,

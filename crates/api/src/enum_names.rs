@@ -19,7 +19,7 @@ macro_rules! impl_display {
 }
 
 impl_display! {
-    AfterCanary AlarmAction Availability Cause GatePoint GateState HostOrder HostPhase LogStream MigratePer MigrationAheadWord MigrationWord OnFailure
+    AfterCanary AlarmAction Availability Cause GatePoint GateState HostOrder HostPhase JobOutcome LogStream MigratePer MigrationAheadWord MigrationWord OnFailure
     Outcome PartState PreviewEnd PreviewStart RevertAction RolloutKind RolloutWord SettledWord Verdict
 }
 

@@ -94,10 +94,12 @@ impl Operation {
             Self::BreakLock(it) => {
                 let lock = match &it.lock {
                     Some(break_lock_request::Lock::SlotOf(host)) => format!("slot of {host} for"),
+                    Some(break_lock_request::Lock::Job(job)) => format!("lock of the job {job} of"),
                     _ => "migration lock of".to_owned(),
                 };
                 (&it.service, format!("break the {lock} {}", it.service))
             }
+            Self::RunJob(it) => (&it.service, format!("run the job {} of {}", it.job, it.service)),
             Self::ExcludeHost(it) => (&it.service, format!("exclude {} from {}", it.host, it.service)),
             Self::IncludeHost(it) => (&it.service, format!("include {} in {}", it.host, it.service)),
             Self::DrainHost(it) => (&it.service, format!("drain {} of {}", it.host, it.service)),
@@ -169,6 +171,7 @@ impl TryFrom<Operation> for Act {
                 ask(&it.service, it.by, Request::ReleaseQuarantine { release })
             }
             Operation::BreakLock(it) => ask(&it.service, it.by, break_lock(it.lock, it.expected_fence)?),
+            Operation::RunJob(it) => run_job(it),
             Operation::ExcludeHost(it) => ask_of_host(it, |host| Request::Exclude { host }),
             Operation::IncludeHost(it) => ask_of_host(it, |host| Request::Include { host }),
             Operation::DrainHost(it) => ask_of_host(it, |host| Request::Drain { host }),
@@ -205,6 +208,11 @@ fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<
 fn remove_service(wire: v1::RemoveServiceRequest) -> Result<Act, Invalid> {
     let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
     ask(&wire.service, wire.by, Request::Remove(RemovalRequest { hosts, deletes_data: wire.delete_data }))
+}
+
+fn run_job(wire: v1::RunJobRequest) -> Result<Act, Invalid> {
+    let host = wire.host.map(|host| parse_id("host", &host)).transpose()?;
+    ask(&wire.service, wire.by, Request::RunJob { job: parse_id("job", &wire.job)?, host })
 }
 
 fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Act, Invalid> {
@@ -264,6 +272,7 @@ fn break_lock(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) 
     use break_lock_request::Lock as Wire;
     let lock = match required("lock", lock)? {
         Wire::SlotOf(host) => Lock::SlotOf(parse_id("slot_of", &host)?),
+        Wire::Job(job) => Lock::Job(parse_id("job", &job)?),
         Wire::Migration(true) => Lock::Migration,
         Wire::Migration(false) => return Err(Invalid::new("migration", "must be true")),
     };
@@ -271,6 +280,7 @@ fn break_lock(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) 
         (lock, Some(fence)) => Request::BreakGrant { lock, fence: fence.into() },
         (Lock::SlotOf(host), None) => Request::BreakSlot { host },
         (Lock::Migration, None) => Request::BreakMigrationLock,
+        (Lock::Job(_), None) => return Err(Invalid::new("expected_fence", "is required for a job")),
     })
 }
 
@@ -315,6 +325,7 @@ mod tests {
             );
         }
         assert_eq!(convert(break_lock(Wire::Migration(false), None)), Err("migration".into()));
+        assert_eq!(convert(break_lock(Wire::Job("mail".into()), None)), Err("expected_fence".into()));
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod follow;
 mod gates;
 mod hosts;
 mod init;
+mod jobs;
 mod json;
 mod logs;
 mod new_keys;

@@ -142,6 +142,7 @@ async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
     let release = Some(fleet::release("dir-1111"));
     let script = || Script {
         push: Some(Ok(PushResponse {
+            job_changes: Vec::new(),
             warnings: Vec::new(),
             rollout: 30,
             joined: true,
@@ -157,6 +158,7 @@ async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
     assert!(!output.out.contains("follow it"), "{}", output.out);
     let under_way = Script {
         push: Some(Ok(PushResponse {
+            job_changes: Vec::new(),
             warnings: Vec::new(),
             rollout: 42,
             joined: true,

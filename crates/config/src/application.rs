@@ -1,6 +1,7 @@
 //! Reads a release's `deployinator.toml` that defines services. The crate `manifest` reads its `[schema]` and variables.
 
 mod folders;
+mod jobs;
 #[cfg(test)]
 mod tests;
 
@@ -31,13 +32,14 @@ use crate::{
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
 /// Keys that grant rights, or that describe a host's surroundings.
-const HOST_KEYS: [&str; 21] = [
+const HOST_KEYS: [&str; 22] = [
     "user",
     "group",
     "signatures",
     "sources",
     "readable_by",
     "run",
+    "jobs",
     "before_migrate",
     "environment_files",
     "secrets",
@@ -94,9 +96,11 @@ impl Application {
     /// Whether a file opts in. Release 0.3.0 ignored unknown keys, so any other file keeps its meaning.
     #[must_use]
     pub fn is_defined_in(document: &Table) -> bool {
-        let services = document.get("service").and_then(Value::as_table);
+        let entries =
+            |key: &str| document.get(key).and_then(Value::as_table).into_iter().flat_map(Table::values);
         document.get("version") == Some(&Value::Integer(1))
-            && services.is_some_and(|it| it.values().any(Value::is_table))
+            && (entries("service").any(Value::is_table)
+                || entries("job").any(|job| job.get("schedule").is_some()))
     }
 
     /// Reads `document`, which was parsed from `text`.
@@ -116,7 +120,10 @@ impl Application {
             root.report_key("contract", "needs a [schema] table, which says when it may run");
         }
         let mut services = Vec::new();
-        for (name, mut section) in root.named_sections("service") {
+        let mut sections = root.named_sections("service");
+        sections.sort_by_key(|(_, section)| lines.get(&section.location().key));
+        let names: Vec<ServiceName> = sections.iter().filter_map(|(name, _)| name.parse().ok()).collect();
+        for (name, mut section) in sections {
             let location = section.location().clone();
             section.read("environment", table);
             let definition = service(&mut section);
@@ -133,7 +140,6 @@ impl Application {
                 (Err(invalid), _) => sink.at(&location, format!("the name {}", invalid.problem)),
             }
         }
-        services.sort_by_key(|(service, _)| service.line);
         let (recorded, services): (Vec<_>, Vec<_>) = services.into_iter().unzip();
         let task = |key: &str| Some((key.to_owned(), document.get(key)?.to_string()));
         let record = record::Definition {
@@ -141,6 +147,7 @@ impl Application {
             tasks: TASKS.into_iter().filter_map(task).collect(),
             services: recorded,
             fallback: None,
+            jobs: jobs::read(&mut root, &names, &lines),
         };
         if MAX_RECORD_BYTES < size(&record) {
             root.report_key(
@@ -167,6 +174,7 @@ impl Application {
             };
         self.services.len() == record.services.len()
             && self.record.name == record.name
+            && self.record.jobs == record.jobs
             && record.fallback.is_none()
             && self.record.services.iter().zip(&self.services).zip(&record.services).all(is_same)
             && read_keys(record.tasks.iter(), tasks).as_ref() == Ok(&self.tasks)
@@ -301,11 +309,16 @@ fn table(value: &Value) -> Result<(), String> {
 fn misplaced_key(key: &str) -> Option<String> {
     if HOST_KEYS.contains(&key) {
         Some("only the hosts can set it; move it to this service's table in their /etc/deployinator".into())
-    } else if TASKS.contains(&key) || ["version", "name"].contains(&key) {
-        Some("belongs at the top of the file, before the first table".into())
+    } else if key == "schedule" {
+        Some("belongs in a [job.NAME] table".into())
     } else {
-        fragment::is_policy(key).then(fragment::policy_key_hint)
+        top_level_key(key).or_else(|| fragment::is_policy(key).then(fragment::policy_key_hint))
     }
+}
+
+fn top_level_key(key: &str) -> Option<String> {
+    (TASKS.contains(&key) || ["version", "name"].contains(&key))
+        .then(|| "belongs at the top of the file, before the first table".into())
 }
 
 /// The keys that a host can override one by one. A probe counts as one key.
@@ -323,7 +336,10 @@ fn service_keys(table: &Table) -> Keys {
 fn size(record: &record::Definition) -> usize {
     let keys = record.services.iter().flat_map(|service| &service.keys).chain(&record.tasks);
     let names = record.services.iter().map(|service| service.name.as_str().len());
-    keys.map(|(key, value)| key.len() + value.len()).chain(names).sum()
+    keys.map(|(key, value)| key.len() + value.len())
+        .chain(names)
+        .chain(record.jobs.iter().map(jobs::size))
+        .sum()
 }
 
 /// The line of each key, by its dotted name.

@@ -236,6 +236,12 @@ impl Service {
         self.programs.run.unwrap_or(self.signatures.is_none())
     }
 
+    /// Whether this host runs the service's scheduled jobs. Signatures cover them, so `run` does not matter.
+    #[must_use]
+    pub fn allows_jobs(&self) -> bool {
+        self.programs.jobs.unwrap_or(true)
+    }
+
     /// The first instance's port, or `None` if `address` has port 0: for a worker, or until a release sets it.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
@@ -269,6 +275,8 @@ pub struct Programs {
     pub before_migrate: Option<Vec<String>>,
     /// Whether operators may run commands. See [`Service::allows_run`].
     pub run: Option<bool>,
+    /// See [`Service::allows_jobs`].
+    pub jobs: Option<bool>,
     /// A user name or id. Defaults to the agent's user.
     pub user: Option<String>,
     /// A group name or id. Defaults to the user's primary group.

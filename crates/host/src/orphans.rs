@@ -6,6 +6,7 @@ use std::{
 };
 
 use config::Settings;
+use model::orphan_notice;
 
 /// The deepest keeper directories below a service's directory are those of additional instances on side B.
 const MAX_DEPTH: usize = 4;
@@ -26,24 +27,14 @@ pub fn retire_responders(settings: &Settings) {
 
 /// One message for each removed service, with the command that deletes it.
 pub fn notices(settings: &Settings) -> Vec<String> {
-    let notice = |(name, dir): (String, PathBuf)| {
-        let remove = format!("`deployinator remove {name} --host {}`", settings.agent.host);
-        match running(&dir) {
-            Some(pid) => format!(
-                "still runs service {name} (pid {pid}), which is not in its configuration. To keep or drain it, add it \
-                 again and reload. To stop it at once and delete it: {remove}"
-            ),
-            None => format!(
-                "has files of service {name}, which is not in its configuration. To delete them: {remove}"
-            ),
-        }
-    };
+    let notice =
+        |(name, dir): (String, PathBuf)| orphan_notice::text(&name, &settings.agent.host, running(&dir));
     let mut notices: Vec<String> = removed(settings).map(notice).collect();
     notices.sort();
     notices
 }
 
-pub(crate) fn running(dir: &Path) -> Option<u32> {
+fn running(dir: &Path) -> Option<u32> {
     keepers(dir).iter().find_map(|keeper| supervisor::running_service(keeper))
 }
 

@@ -1,14 +1,16 @@
-//! Starts operators' commands with a service's release and settings, and limits how many are kept.
+//! Starts operators' commands and jobs with a service's release and settings, and limits how many are kept.
+
+pub mod jobs;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
 };
 
 use model::{Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger};
 use ports::Fault;
-use supervisor::runs::{self, About, Attachment, Mode, Modes, Request, Run};
+use supervisor::runs::{self, About, Attachment, Mode, Modes, Request, Run, Status};
 
 use crate::{
     clock,
@@ -19,7 +21,7 @@ use crate::{
 
 pub(crate) const FOLDER: &str = "runs";
 const MAX_RUNNING: usize = 64;
-/// How many finished runs to keep. Detached and attached runs count separately, so that consoles do not evict a job's result.
+/// How many finished runs to keep. Attached runs, detached runs and each job count separately.
 const MAX_FINISHED: usize = 32;
 
 /// An operator's command.
@@ -102,7 +104,7 @@ pub async fn start(
     }
 
     let parent = dir(state_dir, service);
-    make_room(&parent)?;
+    make_room(&parent, |about| about.job.is_none().then_some(about.detached))?;
     let run = Run::at(parent.join(id));
     let about = About {
         release: release.id,
@@ -111,6 +113,8 @@ pub async fn start(
         by,
         began_ms: clock::wall().0,
         detached: mode == Mode::Detached,
+        job: None,
+        timeout: None,
     };
     let request = Request { launch, mode, log_limit_bytes, open_files };
     let attachment = run.start(&own_program::keeper(), about, &request, &modes).await?;
@@ -137,16 +141,19 @@ fn choose_release(
     meets_floor.then(|| release.with_secrets(secrets)).ok_or(RunError::BelowFloor)
 }
 
-fn make_room(parent: &Path) -> Result<(), RunError> {
+/// Deletes the oldest finished runs of each group. Runs without a group are kept.
+fn make_room<G: Ord>(parent: &Path, group_of: impl Fn(&About) -> Option<G>) -> Result<(), RunError> {
     let (running, finished): (Vec<_>, Vec<_>) =
         runs::list(parent)?.into_iter().partition(|(_, it)| it.exit.is_none());
-    for detached in [false, true] {
-        for (run, _) in
-            finished.iter().rev().filter(|(_, it)| it.about.detached == detached).skip(MAX_FINISHED)
+    let mut counts = BTreeMap::new();
+    for (run, Status { about, .. }) in finished.iter().rev() {
+        let Some(group) = group_of(about) else { continue };
+        let count = counts.entry(group).or_insert(0);
+        *count += 1;
+        if *count > MAX_FINISHED
+            && let Err(error) = run.remove()
         {
-            if let Err(error) = run.remove() {
-                tracing::debug!(%error, run = run.id(), "cannot remove a finished run");
-            }
+            tracing::debug!(%error, run = run.id(), "cannot remove a finished run");
         }
     }
     if running.len() < MAX_RUNNING { Ok(()) } else { Err(RunError::TooMany) }

@@ -205,6 +205,7 @@ fn worlds(
         read_settings: wiring.read_settings.clone(),
         ..Definitions::default()
     };
+    let is_balancer_usable = Arc::default();
     let world = |settings @ SideSettings { side, configured, dir, .. }: &SideSettings| {
         let mut environment = environment::of(host, service, configured);
         if second.is_some() {
@@ -215,6 +216,7 @@ fn worlds(
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
         site.release_variables =
             environment::ReleaseVariables::new(host_context.settings, service, configured);
+        site.is_balancer_usable = Arc::clone(&is_balancer_usable);
         site.assignments = wiring.assignments.clone();
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {

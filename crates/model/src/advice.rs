@@ -4,7 +4,7 @@
 
 use std::{fmt, ops::AddAssign};
 
-use crate::{HostId, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime};
+use crate::{HostId, JobName, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime};
 
 /// An operator action that clears a hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +34,10 @@ pub enum Remedy {
     BreakSlot(HostId, ServiceName),
     /// Force-release the migration lock.
     BreakMigrationLock(ServiceName),
+    /// Force-release the lock of a job.
+    BreakJobLock(JobName, ServiceName),
+    /// Interrupt the run with this id.
+    StopRun(String, ServiceName),
     /// Record a migration's result. With `None`, the operator chooses the verdict.
     ResolveMigration(ReleaseId, ServiceName, Option<Verdict>),
     /// Lift a release's quarantine.
@@ -163,6 +167,8 @@ impl fmt::Display for Remedy {
             Self::ListLocks(service) => write!(f, "list the locks of {service}"),
             Self::BreakSlot(host, service) => write!(f, "break the slot of {host} for {service}"),
             Self::BreakMigrationLock(service) => write!(f, "break the migration lock of {service}"),
+            Self::BreakJobLock(job, service) => write!(f, "break the lock of the job {job} of {service}"),
+            Self::StopRun(run, service) => write!(f, "stop the run {run} of {service}"),
             Self::ResolveMigration(release, service, verdict) => {
                 write!(f, "resolve the migration of {release} of {service}")?;
                 verdict.map_or(Ok(()), |verdict| write!(f, ": {verdict:?}"))

@@ -1,6 +1,6 @@
-//! The services and tasks that a release's `deployinator.toml` defines.
+//! The services, tasks and jobs that a release's `deployinator.toml` defines.
 //!
-//! Values are TOML text. The fleet stores and compares them, and only hosts interpret them.
+//! The values of services and tasks are TOML text. The fleet stores and compares them, and only hosts interpret them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,13 +9,14 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ApplicationName, Release, ServiceName, fleet::LEVEL_5};
+use crate::{ApplicationName, JobName, Release, ServiceName, fleet::LEVEL_5};
 
 /// The keys that were added after release 0.4.0. Older agents cannot read a file that has one.
 pub const NEW_KEYS: &[NewKey] = &[
-    NewKey { path: "name", level: LEVEL_5 },
-    NewKey { path: "service.container", level: LEVEL_5 },
-    NewKey { path: "service.assets", level: LEVEL_5 },
+    NewKey { path: "name", level: LEVEL_5, line: None },
+    NewKey { path: "service.container", level: LEVEL_5, line: None },
+    NewKey { path: "service.assets", level: LEVEL_5, line: None },
+    NewKey { path: "job", level: LEVEL_5, line: None },
 ];
 
 /// A key of `deployinator.toml` that needs a fleet level.
@@ -24,6 +25,8 @@ pub struct NewKey {
     /// `KEY` at the top of the file, or `service.KEY` in any service's table.
     pub path: &'static str,
     pub level: u32,
+    /// Where a file sets the key, if the fleet records that.
+    pub line: Option<u32>,
 }
 
 impl NewKey {
@@ -36,8 +39,9 @@ impl NewKey {
     /// The refusal of a fleet below the key's level. `upgrade` says how to reach it.
     #[must_use]
     pub fn refusal(self, upgrade: &str) -> String {
+        let line = self.line.map(|line| format!(" (line {line})")).unwrap_or_default();
         format!(
-            "the key \"{}\" in deployinator.toml needs fleet level {}: {upgrade}, or delete the key",
+            "the key \"{}\" in deployinator.toml{line} needs fleet level {}: {upgrade}, or delete the key",
             self.name(),
             self.level
         )
@@ -59,6 +63,8 @@ pub struct Definition {
     /// The definition of any service, for an image that names none. Its own name means nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<ServiceDefinition>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobDefinition>,
 }
 
 impl Definition {
@@ -71,13 +77,16 @@ impl Definition {
     /// Of the [`NEW_KEYS`] that are set, the one that needs the highest fleet level.
     #[must_use]
     pub fn newest_key(&self) -> Option<NewKey> {
-        NEW_KEYS.iter().copied().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)
+        let key = NEW_KEYS.iter().filter(|key| self.sets(key.path)).max_by_key(|key| key.level)?;
+        let line = self.jobs.first().filter(|_| key.path == "job").map(|job| job.line);
+        Some(NewKey { line, ..*key })
     }
 
     fn sets(&self, path: &str) -> bool {
         match path.strip_prefix("service.") {
             Some(key) => self.services.iter().any(|service| service.keys.contains_key(key)),
             None if path == "name" => self.name.is_some(),
+            None if path == "job" => !self.jobs.is_empty(),
             None => self.tasks.contains_key(path),
         }
     }
@@ -95,7 +104,35 @@ pub struct ServiceDefinition {
     pub soak: Duration,
 }
 
+/// A `[job.NAME]` table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct JobDefinition {
+    pub name: JobName,
+    /// The line at which the table begins.
+    pub line: u32,
+    /// The service whose hosts and environment the job uses.
+    pub service: ServiceName,
+    pub command: Vec<String>,
+    pub schedule: Schedule,
+    pub timeout: Duration,
+}
+
+/// A cron expression and the name of its time zone. `apply` only compares them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Schedule {
+    pub cron: String,
+    pub zone: String,
+}
+
 impl Release {
+    /// The jobs that this release defines for a service.
+    pub fn jobs<'a>(&'a self, service: &'a ServiceName) -> impl Iterator<Item = &'a JobDefinition> {
+        self.definition
+            .iter()
+            .flat_map(|definition| &definition.jobs)
+            .filter(move |job| job.service == *service)
+    }
+
     #[must_use]
     pub fn application(&self) -> Option<&ApplicationName> {
         self.definition.as_ref()?.name.as_ref()

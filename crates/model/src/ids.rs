@@ -33,7 +33,7 @@ fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
         "must not be empty"
     } else if value.len() > NAME_LIMIT_BYTES {
         "must be at most 63 bytes long"
-    } else if kind == "application"
+    } else if matches!(kind, "application" | "job")
         && !value.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
     {
         "may contain only lower-case letters, digits, `-` and `_`"
@@ -101,6 +101,10 @@ name! {
 name! {
     /// The `name` in a `deployinator.toml`.
     ApplicationName, "application"
+}
+name! {
+    /// The name of a scheduled job.
+    JobName, "job"
 }
 name! {
     /// The id that a cluster gets when it forms. Peers with a different id are refused.

@@ -16,6 +16,7 @@ pub mod forming;
 pub mod host;
 pub mod ids;
 pub mod key;
+pub mod orphan_notice;
 pub mod output;
 pub mod planner;
 pub mod policy;
@@ -32,7 +33,7 @@ pub mod time;
 
 pub use backoff::Backoff;
 pub use ids::{
-    ApplicationName, ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName,
+    ApplicationName, ClusterId, Fence, HostId, Incarnation, JobName, Revision, RolloutId, SYSTEM, ServiceName,
 };
 pub use policy::Policy;
 pub use release::{ContractDigest, Release, ReleaseId, Schema, StageProgress};

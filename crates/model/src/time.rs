@@ -34,7 +34,7 @@ impl Sub<Duration> for Timestamp {
     }
 }
 
-/// Wall-clock time in milliseconds since the Unix epoch. Used only for display, and for the expiry of keys and signed
-/// calls.
+/// Wall-clock time in milliseconds since the Unix epoch. Used only for display, schedules, and the expiry of keys and
+/// signed calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);

@@ -181,6 +181,11 @@ impl Caddy {
         self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
     }
 
+    /// Whether it is uninstalled when the selected services lose their sites.
+    pub fn is_uninstalled_with(&self, loses_site: impl Fn(&ServiceName) -> bool) -> bool {
+        self.is_ours() && self.sites().all(|site| loses_site(&site.service))
+    }
+
     /// Whether an earlier `setup` has installed it without a restart after a crash. It may have other sites by now.
     pub(crate) fn needs_drop_in(&self) -> bool {
         let is_own = |text: &String| text.lines().next() == OWN_CADDYFILE.lines().next();
@@ -191,6 +196,20 @@ impl Caddy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_our_caddy_goes_with_its_last_site() {
+        let file = |name: &str| {
+            let site = format!(r#"{{"service":"{name}","domains":[],"has_acme_root":false,"ports":[]}}"#);
+            (format!("{name}.caddy"), format!("{SITE_PREFIX}{site}"))
+        };
+        let files = ["web", "blog"].map(file).into();
+        let mut caddy = Caddy { caddyfile: Some(OWN_CADDYFILE.to_owned()), files, ..Caddy::default() };
+        assert!(caddy.is_uninstalled_with(|_| true));
+        assert!(!caddy.is_uninstalled_with(|service| service.as_str() == "web"));
+        caddy.caddyfile = Some(IMPORT_LINE.to_owned());
+        assert!(!caddy.is_uninstalled_with(|_| true));
+    }
 
     #[test]
     fn the_caddy_that_0_4_installed_is_still_ours() {

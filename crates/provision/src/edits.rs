@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{Exit, Failure};
 use atomicfile::PRIVATE;
 use config::Settings;
-use model::{HostId, Role};
+use model::{HostId, Role, orphan_notice};
 
 use crate::{
     Report, Request, Session, cluster, collect_all,
@@ -170,7 +170,7 @@ pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
             })?;
             let old: BTreeSet<&str> = report.all("old-warning").collect();
             // The draft makes a service that is about to be removed look forgotten.
-            let is_new = |it: &&str| !old.contains(it) && !it.contains("which is not in its configuration");
+            let is_new = |it: &&str| !old.contains(it) && orphan_notice::service(it).is_none();
             for warning in report.all("warning").filter(is_new) {
                 session.warn(&format!("{}: {warning}", host.name()));
             }

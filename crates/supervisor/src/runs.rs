@@ -1,7 +1,8 @@
-//! Operators' commands. Each run has a directory, and a [keeper](crate::keeper::command) that outlives the agent.
+//! Operators' commands and jobs. Each run has a directory, and a [keeper](crate::keeper::command) that outlives the agent.
 //!
 //! A run is never restarted or retried, so it needs no fence. Its state is read from its directory.
 
+mod orphaned;
 mod start;
 mod streams;
 
@@ -10,9 +11,10 @@ use std::{
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use model::ReleaseId;
+use model::{ReleaseId, fleet::JobRun};
 use ports::supervisor::{Exit, Launch};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -73,6 +75,11 @@ pub struct About {
     /// The version of the secrets that it has.
     #[serde(default)]
     pub secrets: Option<model::Fence>,
+    /// The grant, if the run is a job.
+    #[serde(default)]
+    pub job: Option<JobRun>,
+    #[serde(default)]
+    pub timeout: Option<Duration>,
 }
 
 /// A run's current state.
@@ -83,6 +90,11 @@ pub struct Status {
     pub exit: Option<Exit>,
     /// An operator or a lost connection interrupted the command.
     pub stopped: bool,
+    pub timed_out: bool,
+    /// The host has rebooted since the start.
+    pub has_rebooted: bool,
+    /// Zero until the command has ended, and if its end was not observed.
+    pub duration: Duration,
 }
 
 /// Agents of other releases read this file, so new fields need defaults.
@@ -96,9 +108,25 @@ pub(crate) struct Record {
     pub(crate) not_started: Option<String>,
     pub(crate) exit: Option<Exit>,
     pub(crate) stopped: bool,
+    #[serde(default)]
+    pub(crate) timed_out: bool,
+    /// The start, in clock ticks since the boot.
+    #[serde(default)]
+    began_ticks: u64,
+    #[serde(default)]
+    pub(crate) duration: Duration,
 }
 
 impl Record {
+    pub(crate) fn elapsed(&self) -> Duration {
+        let ticks = processes::ticks().saturating_sub(self.began_ticks);
+        Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.about.timeout.is_some_and(|timeout| self.elapsed() >= timeout)
+    }
+
     fn is_alive(&self, process: Identity) -> io::Result<bool> {
         Ok(self.boot == processes::boot_id()? && processes::is_alive(process)?)
     }
@@ -150,27 +178,25 @@ impl Run {
     /// Reads the run's status. The exit is unknown if the keeper died first, or the host rebooted.
     pub fn status(&self) -> io::Result<Status> {
         let mut record = self.load()?;
-        if record.exit.is_none() && !record.is_alive(record.keeper)? {
+        if record.exit.is_none() && !record.is_alive(record.keeper)? && !self.has_job_processes(&record)? {
             // The keeper may have written the result since the first read.
             record = self.load()?;
             if !record.process.map_or(Ok(false), |process| record.is_alive(process))? {
                 record.exit.get_or_insert(Exit::Unknown);
             }
         }
-        Ok(Status { about: record.about, exit: record.exit, stopped: record.stopped })
+        let has_rebooted = record.boot != processes::boot_id()?;
+        let Record { about, exit, stopped, timed_out, duration, .. } = record;
+        Ok(Status { about, exit, stopped, timed_out, has_rebooted, duration })
     }
 
     /// Asks the command to stop, without waiting. Kills the command immediately if its keeper has died.
     pub fn stop(&self) -> io::Result<()> {
         let record = self.load()?;
-        let Some(process) = record.process else { return Ok(()) };
-        if record.is_alive(record.keeper)? {
-            return processes::signal(record.keeper, Signal::TERM);
+        if !record.is_alive(record.keeper)? {
+            return self.kill(&record);
         }
-        if record.is_alive(process)? {
-            processes::signal_all(processes::stat(process.pid)?.as_slice(), process, Signal::KILL)?;
-        }
-        Ok(())
+        record.process.map_or(Ok(()), |_| processes::signal(record.keeper, Signal::TERM))
     }
 
     /// Allows the command to see EOF on its input once the agent has closed the pipe.

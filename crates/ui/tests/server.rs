@@ -394,3 +394,27 @@ async fn pages_show_the_live_commit() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn failed_job_shows_its_next_time_and_output_command() {
+    let last = v1::JobResult {
+        run: "h1.mail-1".into(),
+        host: "h1".into(),
+        outcome: v1::JobOutcome::TimedOut.into(),
+        ..Default::default()
+    };
+    let job = v1::JobStatus {
+        job: "mail".into(),
+        schedule: "@daily".into(),
+        next_ms: Some(86_400_000),
+        last: Some(last),
+        ..Default::default()
+    };
+    let hosts = vec![v1::HostStatus { host: "h1".into(), ..Default::default() }];
+    with_service(v1::ServiceStatus { jobs: vec![job], hosts, ..Default::default() }, async |site| {
+        let page = site.wait_for("services/web", "timed out on h1").await;
+        assert!(page.contains("due 1970-01-02 00:00:00 UTC"), "{page}");
+        assert!(commands(&page).iter().any(|it| it.contains("runs logs h1.mail-1 --service web")), "{page}");
+    })
+    .await;
+}

@@ -76,6 +76,8 @@ async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -
     wait_for_note(&site, "worker").await?;
     let log = site.stage.fleet.agents[0].state.join("current/web/log/production.log");
     assert!(fs::read_to_string(log)?.contains("/healthz"));
+    let output = site.follow(PAGE, "Try the nightly job", 0).await?;
+    assert!(output.contains(" old notes"), "{output}");
 
     let load = load(SocketAddr::new(site.ip(), PROXY_PORT));
     let output = site.follow(PAGE, "Rename the worker and move the probe", 0).await?;

@@ -31,7 +31,7 @@ async fn entry_point_wraps_commands_only_with_key() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn push_warns_only_where_it_matters() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
-    let config = json!({ "Entrypoint": ["env"], "Volumes": { "/data": {} } });
+    let config = json!({ "Entrypoint": ["env"], "Volumes": { "/data": {}, "/var/tmp": {} } });
     let warnings = ["unlike with Docker", "will be lost", "has no effect", "names it again"];
     for (keys, expected) in [
         ("writable = ['/data']\ncommand = ['true']", None),
@@ -89,4 +89,16 @@ async fn agent_removes_abandoned_roots() -> Result<()> {
     fs::create_dir_all(root.join("upper"))?;
     deploy(&stage, "one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
     within("the collection removes the root", async || (!root.exists()).then_some(())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_runs_in_image_behind_entry_point() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let config = json!({ "Entrypoint": ["env", "DB=production"], "Cmd": ["sleep", "1000"] });
+    let manifest = format!(
+        "{HEADLESS}container = {{}}\n[job.report]\nschedule = '0 0 29 2 *'\n\
+         command = ['sh', '-c', 'echo $DEPLOYINATOR_JOB $DB $(cat /app/name)']\n"
+    );
+    deploy(&stage, "one", &manifest, &config).await?;
+    ends_with(&stage, &[], 0, "run --job report", (0, "report production one")).await.map(drop)
 }

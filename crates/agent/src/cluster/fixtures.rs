@@ -18,6 +18,7 @@ pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
         channel: None,
         notifies: false,
         beside_fallback: false,
+        declines_jobs: false,
         backs_up: false,
     };
     let act = Act::Enrol(Enrolment {

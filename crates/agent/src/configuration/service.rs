@@ -24,7 +24,7 @@ impl Scope {
     pub(crate) fn of(key: &str) -> Self {
         match key.split('.').next().unwrap_or_default() {
             "after" | "after_limit" | "before_migrate" | "channel" | "run" | "signatures" | "sources"
-            | "log_limit_bytes" | "readable_by" | "beside_fallback" | "first_policy" => Self::Agent,
+            | "log_limit_bytes" | "readable_by" | "beside_fallback" | "first_policy" | "jobs" => Self::Agent,
             "probe" | "ready" => Self::Checks,
             "port" | "address" | "beside" | "instances" | "balancer" | "socket" => Self::Placement,
             _ => Self::Launch,

@@ -10,7 +10,7 @@ use model::{ClusterId, host::Sighting};
 use ports::Inventory;
 use supervisor::cgroup::{CgroupError, Delegation};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{stream_limits::StreamLimits, witnesses::Witnesses};
 use crate::{
@@ -63,6 +63,8 @@ pub(crate) struct Context {
     pub(crate) predecessors: Vec<ClusterId>,
     /// Notifies the forming driver when this cluster has been replaced.
     pub(crate) on_successor: SuccessorHandler,
+    /// The jobs that have asked to start, and have no keeper yet.
+    pub(crate) job_starts: TaskTracker,
     /// Cancelled to shut the agent down.
     pub(crate) stop: CancellationToken,
     /// Set to the error message on a fatal failure.

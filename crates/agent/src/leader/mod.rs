@@ -5,6 +5,7 @@
 
 mod announcement;
 pub(crate) mod gates;
+mod jobs;
 mod release_channels;
 mod target_sweep;
 mod voters;
@@ -70,6 +71,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         tokio::select! {
             () = stop.cancelled() => return,
             () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),
+            () = tasks.run("job planner".into(), |task| jobs::run(task, &link, leadership)) => (),
             () = tasks.repeat(voters::Voters::new(link.clone(), inventory.clone(), leadership.clone())) => (),
             Some(()) = OptionFuture::from(sweep) => (),
             () = tasks.repeat(Announcement { context: context.clone(), link: link.clone() }) => (),

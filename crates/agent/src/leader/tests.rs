@@ -26,6 +26,7 @@ async fn enrol(link: &Link, host: &HostId) {
         channel: None,
         notifies: false,
         beside_fallback: false,
+        declines_jobs: false,
         backs_up: false,
     };
     let enrolment = Enrolment {

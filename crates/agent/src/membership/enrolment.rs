@@ -137,7 +137,9 @@ pub(crate) async fn enrol(
             && assigned.borrow().level < LEVEL_5;
         let enrolment = if awaits_adoption { without_services(enrolment) } else { enrolment };
         // Below these levels, the fleet drops these fields.
-        let fields = declares.values().flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback, LEVEL_5)]);
+        let fields = declares
+            .values()
+            .flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback || it.declines_jobs, LEVEL_5)]);
         let dropped = fields.filter(|(is_set, level)| *is_set && assigned.borrow().level < *level);
         let awaited_level = dropped.map(|(_, level)| level).min();
         let answer = link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await;

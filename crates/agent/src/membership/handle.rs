@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use model::{ClusterId, fleet::Fleet, forming::Succession};
@@ -19,6 +20,9 @@ use crate::{
     distribution::Distribution,
     services::RunningServices,
 };
+
+/// How long a stopping agent waits for jobs that are starting.
+const JOB_START_GRACE: Duration = Duration::from_secs(5);
 
 /// The parts of the agent that exist once it is in a cluster.
 pub(crate) struct Membership {
@@ -74,6 +78,9 @@ impl AgentHandle {
     /// Transfers leadership and aborts the membership's tasks. Services keep running.
     pub(crate) async fn shutdown(&self) {
         let Some(membership) = self.get() else { return };
+        // The fleet allows each start once, so the next agent could not make up for it.
+        self.context.job_starts.close();
+        let _ = tokio::time::timeout(JOB_START_GRACE, self.context.job_starts.wait()).await;
         membership.link.node().shutdown().await;
         membership.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
     }

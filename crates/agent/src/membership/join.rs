@@ -33,7 +33,8 @@ use crate::{
     },
     node_id, notifications,
     services::{
-        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination, launch_hook,
+        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination, jobs,
+        launch_hook,
     },
     trust::keys,
 };
@@ -128,6 +129,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     };
     let started = services.clone().start()?;
     tasks.spawn(runner.run("services".into(), |_| started));
+    tasks.spawn(runner.run("jobs".into(), |task| jobs::run(task, services.clone())));
     tasks.spawn(runner.run("system".into(), |_| crate::system::run(services)));
     tasks.spawn(runner.run("enrolment".into(), |task| {
         enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)

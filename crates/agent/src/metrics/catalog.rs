@@ -101,6 +101,8 @@ metrics! {
     PLANNED_DOWNTIME = "deployinator_planned_downtime";
     /// 1 while a backup, migration or contract has the migration lock.
     MIGRATION_RUNNING = "deployinator_migration_running";
+    /// When the job last succeeded, or 0 if it has run without success. Absent before its first result.
+    JOB_LAST_SUCCESS = "deployinator_job_last_success_timestamp_seconds";
     /// The minimum schema version.
     SCHEMA_FLOOR = "deployinator_schema_floor";
     /// 1 if the database has a contract that has not succeeded yet.

@@ -52,6 +52,10 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
         let mut out = out.with("service", &service.service);
         state(&mut out, service, status.state_of(service));
         hosts(&mut out, service);
+        for job in service.jobs.iter().filter(|job| job.last.is_some()) {
+            // Prometheus uses the label `job` for the scrape.
+            out.with("job_name", &job.job).set_ms(catalog::JOB_LAST_SUCCESS, job.last_success_ms());
+        }
         if let Some(active) = &service.active {
             rollout(&mut out, active);
         }

@@ -16,6 +16,7 @@ use crate::status::{outcome, silent_balancers::Outage};
 const MAX_LINES: usize = 5;
 const MAX_LINE_BYTES: usize = 700;
 
+const SILENT_BALANCER: &str = "silent_balancer";
 const CATCH_UP: &str =
     "`deployinator status` shows the current state, and `deployinator events` what has happened";
 
@@ -119,7 +120,7 @@ pub(super) fn silent_balancer(outage: &Outage) -> (Problem, Message) {
         next: lines([outage.remedy()]),
         ..Message::default()
     };
-    (Problem::Hold { name: format!("silent_balancer {}", outage.source), rollout: None }, message)
+    (Problem::Hold { name: format!("{SILENT_BALANCER} {}", outage.source), rollout: None }, message)
 }
 
 /// Repeats the service's `warnings` if its balancer is the cause, because a receiver may get only this type of message.
@@ -129,7 +130,11 @@ pub(super) fn down(
     warnings: &BTreeMap<Problem, Message>,
 ) -> Message {
     let awaits_balancer = status.hosts.iter().any(|host| host.silent_ms.is_none() && host.awaits_balancer());
-    let warnings = warnings.values().filter(|it| awaits_balancer && it.services.contains(name));
+    let of_balancers = warnings.iter().filter(
+        |(problem, _)| matches!(problem, Problem::Hold { name, .. } if name.starts_with(SILENT_BALANCER)),
+    );
+    let warnings =
+        of_balancers.map(|(_, message)| message).filter(|it| awaits_balancer && it.services.contains(name));
     let logs = if awaits_balancer {
         String::new()
     } else {

@@ -6,6 +6,7 @@ mod delivery;
 mod endpoint;
 mod expiry;
 mod formats;
+mod jobs;
 mod messages;
 mod problems;
 mod queueing;

@@ -162,6 +162,11 @@ mod tests {
         for word in words.split('+') {
             match word {
                 "ok" => (),
+                "stalled" => service.jobs.push(v1::JobStatus { stalled: true, ..Default::default() }),
+                _ if let Some(outcome) = v1::JobOutcome::from_str_name(&format!("JOB_OUTCOME_{word}")) => {
+                    let last = Some(v1::JobResult { outcome: outcome.into(), ..Default::default() });
+                    service.jobs.push(v1::JobStatus { last, ..Default::default() });
+                }
                 _ if word.contains('=') => (),
                 "out" => host.set_availability(v1::Availability::Out),
                 "probing" => {
@@ -208,14 +213,29 @@ mod tests {
         for term in script.split(" | ") {
             let mut tracker = Tracker::new(Duration::from_secs(1));
             for (second, words) in (0..).zip(term.split(' ')) {
+                let mut warnings = warnings(words);
+                warnings.extend(crate::notifications::jobs::warnings(&status(words), &fleet.outbox));
                 for change in
-                    tracker.observe(&status(words), &warnings(words), &fleet.outbox, Timestamp(second * 1000))
+                    tracker.observe(&status(words), &warnings, &fleet.outbox, Timestamp(second * 1000))
                 {
                     apply(&mut fleet, change);
                 }
             }
         }
         fleet.outbox.pending("a").map(|it| it.message.kind.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn failing_job_is_reported_once_until_it_succeeds() {
+        for (script, messages) in [
+            ("ok SUCCEEDED STOPPED", 0),
+            ("ok FAILED TIMED_OUT | FAILED FAILED", 1),
+            ("ok UNKNOWN STOPPED STOPPED STOPPED FAILED", 1),
+            ("ok NOT_STARTED SUCCEEDED SUCCEEDED SUCCEEDED TIMED_OUT", 2),
+            ("ok stalled stalled", 1),
+        ] {
+            assert_eq!(sent(0, script).matches("needs_person").count(), messages, "{script}");
+        }
     }
 
     #[test]

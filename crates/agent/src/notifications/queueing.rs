@@ -7,7 +7,7 @@ use host::clock;
 use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
-use super::{commit, expiry, messages, problems::Tracker};
+use super::{commit, expiry, jobs, messages, problems::Tracker};
 use crate::{
     cluster::link::Link,
     context::Context,
@@ -33,6 +33,7 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
                     let profiles = context.leadership.profiles(&fleet()).0;
                     let hosts: Vec<_> = profiles.into_iter().map(|(host, it)| (host, it.expiries)).collect();
                     let mut warnings = expiry::warnings(&hosts, SystemTime::now());
+                    warnings.extend(jobs::warnings(&status, &fleet().outbox));
                     if let Some(view) = context.leadership.view() {
                         let outages = silent_balancers::outages(&fleet(), &view);
                         warnings.extend(outages.iter().map(messages::silent_balancer));

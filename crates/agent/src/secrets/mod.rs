@@ -80,6 +80,8 @@ impl LocalCopy<'_> {
             let ledger = ledger::load(&dir).map_err(|error| error.to_string())?;
             let granted = own.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let releases = ledger.releases().chain(granted).chain(own.migrate.as_ref().map(|it| &it.release));
+            let jobs = assignment.jobs.get(self.service).into_iter().flat_map(|jobs| &jobs.runs);
+            let releases = releases.chain(jobs.map(|run| &run.release));
             let mut in_use: BTreeSet<_> = releases.filter_map(|release| release.secrets).collect();
             in_use
                 .extend(host::runs::secrets_in_use(&dir).map_err(|error| format!("list the runs: {error}"))?);

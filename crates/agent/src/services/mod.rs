@@ -4,6 +4,7 @@ mod definitions;
 pub(crate) mod disk_space;
 pub(crate) mod first_policy;
 pub(crate) mod host_termination;
+pub(crate) mod jobs;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;
 mod removals;
@@ -141,6 +142,7 @@ pub(crate) fn declaration(applied: &config::Service, next: &config::Service) -> 
         backs_up: applied.programs.before_migrate.is_some(),
         notifies: next.readiness == ports::supervisor::Readiness::Notify,
         beside_fallback: next.beside_fallback,
+        declines_jobs: !applied.allows_jobs() || !next.allows_jobs(),
     }
 }
 

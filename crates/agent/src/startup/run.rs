@@ -244,6 +244,7 @@ async fn context(
         leadership: Leadership::default(),
         store,
         stream_limits: StreamLimits::default(),
+        job_starts: Default::default(),
         suspensions: Default::default(),
         system_status: Default::default(),
         termination_notice: Default::default(),

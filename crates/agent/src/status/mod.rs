@@ -5,6 +5,7 @@ mod advice;
 pub(crate) mod channels;
 mod database;
 mod image_advice;
+pub(crate) mod jobs;
 pub(crate) mod outcome;
 mod removals;
 pub(crate) mod response;

@@ -147,6 +147,8 @@ fn service_status(
             })
             .map_or(0, |it| it.id.0),
         channel: channel(fleet, name, service, view),
+        jobs: super::jobs::list(fleet, name, service, view),
+        unreported_job_hosts: service.unreported_job_hosts.iter().map(ToString::to_string).collect(),
     }
 }
 

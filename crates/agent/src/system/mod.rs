@@ -29,6 +29,7 @@ pub(crate) fn declaration(system: &config::System) -> Declaration {
         backs_up: false,
         notifies: false,
         beside_fallback: false,
+        declines_jobs: false,
     }
 }
 

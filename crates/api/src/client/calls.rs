@@ -204,6 +204,18 @@ impl Client {
     /// # Errors
     /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
     pub async fn operate(&self, request: Operation) -> Result<Revision, ClientError> {
+        Ok(Revision(self.send_operation(request).await?.revision))
+    }
+
+    /// Asks for a run of a job, and returns the run's id.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, no agent is reachable, or the response is lost.
+    pub async fn run_job(&self, request: v1::RunJobRequest) -> Result<String, ClientError> {
+        Ok(self.send_operation(Operation::RunJob(request)).await?.run)
+    }
+
+    async fn send_operation(&self, request: Operation) -> Result<v1::OperateResponse, ClientError> {
         let (service, what) = request.describe();
         let check_command = match service {
             Some(service) => format!("`deployinator events --service {service}`"),
@@ -212,7 +224,7 @@ impl Client {
         };
         let attempted = CallInfo::change(request.call(), what, check_command);
         let call = async |stub: Stub<Signing>| request.clone().send(stub).await;
-        Ok(Revision(self.call(attempted, call).await?.revision))
+        self.call(attempted, call).await
     }
 
     /// Asks the first reachable agent to form a cluster without the given hosts.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::definition::{Definition, Keys, ServiceDefinition};
 
-use super::{Invalid, parse_id};
+use super::{Invalid, convert_all, parse_id, parse_repeated};
 use crate::v1;
 
 fn settings(keys: &Keys) -> Vec<v1::Setting> {
@@ -16,7 +16,7 @@ fn keys(settings: Vec<v1::Setting>) -> Keys {
 }
 
 impl From<&Definition> for v1::Definition {
-    fn from(Definition { name, tasks, services, fallback }: &Definition) -> Self {
+    fn from(Definition { name, tasks, services, fallback, jobs }: &Definition) -> Self {
         let service =
             |ServiceDefinition { name, line, keys, soak }: &ServiceDefinition| v1::ServiceDefinition {
                 service: name.to_string(),
@@ -29,13 +29,16 @@ impl From<&Definition> for v1::Definition {
             tasks: settings(tasks),
             services: services.iter().map(service).collect(),
             fallback: fallback.as_ref().map(service),
+            jobs: convert_all(jobs),
         }
     }
 }
 
 impl TryFrom<v1::Definition> for Definition {
     type Error = Invalid;
-    fn try_from(v1::Definition { name, tasks, services, fallback }: v1::Definition) -> Result<Self, Invalid> {
+    fn try_from(
+        v1::Definition { name, tasks, services, fallback, jobs }: v1::Definition,
+    ) -> Result<Self, Invalid> {
         let service = |v1::ServiceDefinition { service, line, settings, soak_ms }| {
             let name = parse_id("service", &service)?;
             Ok(ServiceDefinition { name, line, keys: keys(settings), soak: Duration::from_millis(soak_ms) })
@@ -45,6 +48,7 @@ impl TryFrom<v1::Definition> for Definition {
             tasks: keys(tasks),
             services: services.into_iter().map(service).collect::<Result<_, Invalid>>()?,
             fallback: fallback.map(service).transpose()?,
+            jobs: parse_repeated("jobs", jobs)?,
         })
     }
 }

@@ -7,6 +7,7 @@ mod enums;
 mod events;
 mod gates;
 mod health;
+mod jobs;
 mod policy;
 mod previews;
 mod remedies;

@@ -39,6 +39,8 @@ fn command(remedy: &Remedy) -> String {
         Remedy::Resume(service) => (format!("resume --service {service}"), false),
         Remedy::ListLocks(service) => (format!("locks list --service {service}"), false),
         Remedy::BreakSlot(host, service) => (format!("locks break {host} --service {service}"), true),
+        Remedy::BreakJobLock(job, service) => (format!("locks break --job {job} --service {service}"), true),
+        Remedy::StopRun(run, service) => (format!("runs stop {run} --service {service}"), false),
         Remedy::BreakMigrationLock(service) => (format!("locks break --migration --service {service}"), true),
         Remedy::ResolveMigration(release, service, verdict) => {
             let verdict = match verdict {
@@ -107,7 +109,8 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::Abort(_) => (Call::Abort, None, None, None),
         Remedy::Resume(_) => (Call::Resume, None, None, None),
         Remedy::BreakSlot(host, _) => (Call::BreakLock, Some(host), None, None),
-        Remedy::BreakMigrationLock(_) => (Call::BreakLock, None, None, None),
+        Remedy::StopRun(..) => (Call::StopRun, None, None, None),
+        Remedy::BreakMigrationLock(_) | Remedy::BreakJobLock(..) => (Call::BreakLock, None, None, None),
         Remedy::ResolveMigration(release, _, verdict) => {
             (Call::ResolveMigration, None, Some(release), *verdict)
         }
@@ -118,10 +121,12 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A remedy can apply to another service: a partner's contract, stop or gate, or an exclusion from `@system`.
+    // A remedy can apply to another service: a partner's contract, stop, job or gate, or an exclusion from `@system`.
     let service = match remedy {
         Remedy::Contract(other)
         | Remedy::Stop(other)
+        | Remedy::StopRun(_, other)
+        | Remedy::BreakJobLock(_, other)
         | Remedy::Exclude(_, Some(other))
         | Remedy::Approve(_, other)
         | Remedy::OpenGate(_, _, other) => Some(other),
@@ -153,5 +158,7 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         backup,
         undo,
         choice,
+        job: if let Remedy::BreakJobLock(job, _) = remedy { Some(job.to_string()) } else { None },
+        run: if let Remedy::StopRun(run, _) = remedy { Some(run.clone()) } else { None },
     })
 }

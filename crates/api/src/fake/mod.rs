@@ -87,7 +87,7 @@ impl ScriptedService {
         script.operated.push(received);
         match &script.refusal {
             Some(refusal) => Err(refusal.clone()),
-            None => Ok(Response::new(v1::OperateResponse { revision: 43 })),
+            None => Ok(Response::new(v1::OperateResponse { revision: 43, run: "h1.mail-1".into() })),
         }
     }
 }
@@ -256,11 +256,11 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn list_runs(&self, _: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
-        Err(unscripted())
+        Ok(Response::new(v1::ListRunsResponse { runs: self.script().runs.clone() }))
     }
 
     async fn read_run(&self, _: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
-        Err(unscripted())
+        play(self.script().run_output.take(), |item| v1::RunResponse { item })
     }
 
     async fn stop_run(&self, _: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {

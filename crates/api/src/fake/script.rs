@@ -52,6 +52,10 @@ pub struct Script {
     pub events: VecDeque<Vec<StreamStep<events_response::Item>>>,
     /// The steps of successive `Logs` calls.
     pub logs: VecDeque<Vec<StreamStep<logs_response::Item>>>,
+    /// The response to `ListRuns`.
+    pub runs: Vec<v1::RunStatus>,
+    /// The steps of the first `ReadRun` call.
+    pub run_output: Option<Vec<StreamStep<v1::run_response::Item>>>,
     /// The received `Push` requests.
     pub pushed: Vec<v1::PushRequest>,
     /// The received `Rollback` requests.

@@ -220,7 +220,7 @@ pub(crate) enum Command {
     Logs(Logs),
     /// Run a command with the release, user and variables of a service.
     Run(Run),
-    /// List or stop the commands of `run`, or show their output.
+    /// List or stop jobs and the commands of `run`, or show their output.
     #[command(subcommand)]
     Runs(Runs),
     /// Deploy or roll back the hosts' whole system, or reboot them.
@@ -229,7 +229,7 @@ pub(crate) enum Command {
         after_help = "Other commands, such as policy, gate, locks and quarantine, take --service @system."
     )]
     System(System),
-    /// List or force-release slots and migration locks.
+    /// List or force-release slots, migration locks and job locks.
     #[command(subcommand)]
     Locks(Locks),
     /// List, drain, remove, configure, upgrade or uninstall hosts.

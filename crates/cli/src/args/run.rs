@@ -1,7 +1,7 @@
 //! Arguments of `run`.
 
 use clap::Args;
-use model::HostId;
+use model::{HostId, JobName};
 
 use super::ServiceArg;
 
@@ -9,7 +9,10 @@ use super::ServiceArg;
 pub(crate) struct Run {
     #[command(flatten)]
     pub(crate) service_arg: ServiceArg,
-    /// Host to run on. Default: that of the agent you connect to, or another one that has a release.
+    /// Start this scheduled job now, instead of a command. It keeps running if you disconnect.
+    #[arg(long, value_name = "NAME", conflicts_with = "words")]
+    pub(crate) job: Option<JobName>,
+    /// Host to run on. Default: that of the agent you connect to, or another one that has a release; for a job, its usual host.
     #[arg(long)]
     pub(crate) host: Option<HostId>,
     /// Print the run's id and return. The command keeps running, and its output is saved.
@@ -22,6 +25,6 @@ pub(crate) struct Run {
     #[arg(short = 'T', long)]
     pub(crate) no_tty: bool,
     /// Program and arguments. A name is looked up in the service's PATH; a relative path starts at the release.
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(last = true, required_unless_present = "job", value_name = "COMMAND")]
     pub(crate) words: Vec<String>,
 }

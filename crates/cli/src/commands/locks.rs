@@ -1,4 +1,4 @@
-//! `locks`: lists and force-releases slots and migration locks.
+//! `locks`: lists and force-releases slots, migration locks and job locks.
 
 use api::{
     Exit, Operation,
@@ -27,8 +27,12 @@ async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 }
 
 async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
-    let Break { host, migration: _, service, confirmation } = args;
-    let lock = host.as_ref().map_or(Lock::Migration(true), |host| Lock::SlotOf(host.to_string()));
+    let Break { host, migration: _, job, service, confirmation } = args;
+    let lock = match (&host, &job) {
+        (Some(host), _) => Lock::SlotOf(host.to_string()),
+        (None, Some(job)) => Lock::Job(job.to_string()),
+        (None, None) => Lock::Migration(true),
+    };
     let find_lock = |service: &ServiceStatus| {
         render::locks_of(service).into_iter().find(|held| is_same_lock(held, &lock))
     };
@@ -49,6 +53,10 @@ async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
         Some(host) => (
             format!("released the slot of {host} for {service}"),
             format!("see which host is next: `deployinator status --service {service}`"),
+        ),
+        None if let Some(job) = &job => (
+            format!("released the lock of the job {job} of {service}; the run's result is unknown"),
+            format!("see when it runs next: `deployinator status --service {service}`"),
         ),
         None if held.program.as_deref() == Some("before_migrate") => (
             format!("released the migration lock of {service}; the backup counts as failed"),
@@ -72,7 +80,8 @@ async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
 
 fn is_same_lock(held: &render::Lock, lock: &Lock) -> bool {
     match lock {
-        Lock::SlotOf(host) => held.program.is_none() && held.holder == *host,
+        Lock::SlotOf(host) => held.program.is_none() && held.job.is_none() && held.holder == *host,
+        Lock::Job(job) => held.job.as_ref() == Some(job),
         Lock::Migration(_) => held.program.is_some(),
     }
 }
@@ -80,6 +89,7 @@ fn is_same_lock(held: &render::Lock, lock: &Lock) -> bool {
 fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
     let text = match lock {
         Lock::SlotOf(host) => format!("break the slot of {host} for {service}: {host} holds no slot"),
+        Lock::Job(job) => format!("break the lock of the job {job} of {service}: it is not held"),
         Lock::Migration(_) => {
             format!("break the migration lock of {service}: it is not held")
         }
@@ -91,6 +101,14 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
 fn override_for(held: &render::Lock, service: &ServiceName) -> Override {
     let holder = &held.holder;
     let now = vec![held.sentence()];
+    if let Some(job) = &held.job {
+        return Override {
+            action: format!("break the lock of the job {job} of {service}"),
+            now,
+            assumes: format!("{job} is not running on {holder}"),
+            risk: format!("if {job} is still running, its next run or a schema change may overlap with it"),
+        };
+    }
     if let Some(program) = &held.program {
         return Override {
             action: format!("break the migration lock of {service}"),

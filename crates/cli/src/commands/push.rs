@@ -163,7 +163,7 @@ async fn deliver_and_push(
     if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
         context.printer.progress(&format!("schema: {schema}"));
     }
-    changes.iter().for_each(|change| context.printer.progress(change));
+    changes.iter().chain(&pushed.job_changes).for_each(|change| context.printer.progress(change));
     let rollout = RolloutId(pushed.rollout);
     if args.wait.until().is_none() {
         for upload in delivery.uploads() {

@@ -3,7 +3,7 @@
 mod over_ssh;
 mod plan;
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use api::{
     Exit, Operation,
@@ -11,13 +11,13 @@ use api::{
 };
 use model::fleet::Operator;
 use provision::{incomplete, join, unchanged};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::{over_ssh::ManagedHosts, plan::Plan};
 use super::{
     Context, operator_name,
     shared::{
-        confirm, session,
+        confirm, scratch, session,
         wait::{self, Pending},
     },
 };
@@ -28,6 +28,8 @@ use crate::{
 };
 
 const NOTICES_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the runtime may take to report a signal that arrived during a blocking step.
+const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Failure> {
     let plan = Plan::make(context, args).await?;
@@ -54,7 +56,8 @@ pub(super) async fn run(context: &mut Context, args: &Remove) -> Result<u8, Fail
         let text = format!("{action}: the fleet has changed meanwhile, so nothing was removed");
         return Err(Failure::new(Exit::Rejected, text, Some("run the same command again")));
     }
-    let done = carry_out(context, &plan, managed.as_mut()).await.map_err(resumable)?;
+    let work = Box::pin(carry_out(context, &plan, managed.as_mut()));
+    let done = until_interrupted(work, scratch::interrupted()).await?;
     context.finish(&done)
 }
 
@@ -73,7 +76,7 @@ async fn carry_out(
     done.services.clone_from(&args.services);
     let mut kept = delete(context, plan, &by).await?;
     if args.delete_data && args.services.len() > 1 && !kept.is_empty() {
-        // A host keeps a shared folder as long as one of the other services still runs.
+        // A host keeps a shared folder until the data of the other services is deleted.
         kept = delete(context, plan, &by).await?;
     }
     done.details.extend(kept.iter().map(|it| format!("{} keeps {}", it.host, join(&it.kept))));
@@ -134,8 +137,50 @@ async fn wait_for_notices(context: &Context, plan: &Plan<'_>) {
     }
 }
 
+/// Ctrl-C also ends `ssh`, which exits as if it had lost the connection. Only the signal tells the two apart.
+async fn until_interrupted(
+    work: impl Future<Output = Result<Done, Failure>>,
+    interrupt: impl Future<Output = ()>,
+) -> Result<Done, Failure> {
+    let mut interrupt = pin!(interrupt);
+    let interrupted =
+        |text| Failure::new(Exit::Interrupted, text, Some("run the same command again to resume"));
+    let result = tokio::select! {
+        biased;
+        () = &mut interrupt => return Err(interrupted("interrupted".to_owned())),
+        result = work => result,
+    };
+    let Err(failure) = result else { return result };
+    match timeout(SIGNAL_DELAY, interrupt).await {
+        Ok(()) => Err(interrupted(format!("interrupted\n  {}", failure.text))),
+        Err(_) => Err(resumable(failure)),
+    }
+}
+
 /// Marks a failure that may follow a change. The exit code of a refusal would say that nothing has changed.
 fn resumable(failure: Failure) -> Failure {
     let exit = if failure.exit == Exit::Rejected { Exit::Failed } else { failure.exit };
     Failure { exit, ..incomplete(failure) }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_step_that_ctrl_c_ends_counts_as_interrupted() {
+        for (is_pressed, expected) in [(true, Exit::Interrupted), (false, Exit::Failed)] {
+            let ctrl_c = Notify::new();
+            let step = async {
+                if is_pressed {
+                    ctrl_c.notify_one();
+                }
+                Err(Failure::new(Exit::Failed, "ssh failed", None))
+            };
+            let failure = until_interrupted(step, ctrl_c.notified()).await.err().unwrap();
+            assert_eq!(failure.exit, expected);
+        }
+    }
 }

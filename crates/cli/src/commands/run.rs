@@ -1,5 +1,7 @@
 //! `run`: runs a command in a service's environment on one host.
 
+mod job;
+
 use api::v1::{self, run_request::Item};
 use tokio::sync::mpsc;
 
@@ -16,6 +18,9 @@ use crate::{args::Run, failure::Failure};
 const QUEUED_CHUNKS: usize = 4;
 
 pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure> {
+    if let Some(name) = &args.job {
+        return job::run(context, name, &args).await;
+    }
     // The command must run only once, so it uses the project's first service, as a migration does.
     let is_on_host =
         |it: &v1::ServiceStatus| args.host.as_ref().is_none_or(|host| it.host(host.as_str()).is_some());

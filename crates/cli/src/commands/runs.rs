@@ -7,7 +7,7 @@ use super::{
     Context,
     shared::{
         run_console::{self, exit_code},
-        run_hosts::{self, Hosts},
+        run_hosts::{self, Hosts, host_of},
     },
 };
 use crate::{args::Runs, failure::Failure, render};
@@ -82,15 +82,4 @@ async fn list(context: &mut Context, services: &[ServiceName], only: Option<Host
     runs.sort_by_key(|run| std::cmp::Reverse(run.began_ms));
     context.printer.runs(&runs, &missing);
     Ok(super::stale_exit_code(!missing.is_empty()))
-}
-
-fn host_of(run: &str) -> Result<&str, Failure> {
-    let invalid = || {
-        Failure::new(
-            Exit::Usage,
-            format!("{run:?} is not a run's id"),
-            Some("`deployinator runs list` shows the ids"),
-        )
-    };
-    run.rsplit_once('.').map(|(host, _)| host).ok_or_else(invalid)
 }

@@ -8,7 +8,7 @@ use super::{
     shared::{
         application::for_each,
         confirm,
-        wait::{Goal, wait_for_service},
+        wait::{Goal, pending_jobs, wait_for_service},
     },
 };
 use crate::{
@@ -50,6 +50,8 @@ async fn stop(context: &mut Context, service: ServiceName, args: &Stop) -> Resul
             host.host
         ))
     });
+    let jobs = pending_jobs(&now).filter(|_| !args.wait.wait);
+    let done = jobs.fold(done, |done, job| done.line(format!("{}: {}", job.host, job.why)));
     context.printer.done(&done);
     Ok(0)
 }

@@ -14,12 +14,13 @@ use super::{
     text::{date, seconds},
 };
 
-/// A held slot or migration lock.
+/// A held slot, migration lock or job lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) service: String,
-    /// The program that holds the migration lock; `None` for a slot.
+    /// The program that holds the migration lock; `None` for other locks.
     pub(crate) program: Option<String>,
+    pub(crate) job: Option<String>,
     pub(crate) holder: String,
     pub(crate) fence: Fence,
     /// The release that the holder is deploying or migrating.
@@ -35,7 +36,11 @@ pub(crate) struct Lock {
 
 impl Lock {
     pub(super) fn kind(&self) -> &'static str {
-        if self.program.is_some() { "migration" } else { "slot" }
+        match (&self.program, &self.job) {
+            (Some(_), _) => "migration",
+            (None, Some(_)) => "job",
+            (None, None) => "slot",
+        }
     }
 
     /// A one-line description, for the confirmation prompt.
@@ -58,6 +63,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     let migration = service.migration_lock.iter().map(|lock| Lock {
         service: service.service.clone(),
         program: Some(lock.program_name().to_owned()),
+        job: None,
         holder: lock.host.clone(),
         fence: lock.fence.unwrap_or_default(),
         release: lock.release.as_ref().map(|release| release.id.clone()),
@@ -75,6 +81,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
         Some(Lock {
             service: service.service.clone(),
             program: None,
+            job: None,
             holder: host.host.clone(),
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
@@ -90,7 +97,19 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             },
         })
     });
-    migration.chain(slots).collect()
+    let jobs = service.job_locks().map(|(job, lock)| Lock {
+        service: service.service.clone(),
+        program: None,
+        job: Some(job.to_owned()),
+        holder: lock.host.clone(),
+        fence: lock.fence.unwrap_or_default(),
+        release: Some(lock.release.clone()),
+        since_ms: Some(lock.granted_at_ms),
+        activity: format!("{} {job}", lock.activity()),
+        silent_ms: silent_ms(&lock.host),
+        ends_when: service.job_ends_when(job, lock),
+    });
+    migration.chain(slots).chain(jobs).collect()
 }
 
 /// The most informative hold for a lock's holder.
@@ -144,6 +163,7 @@ pub(super) fn json(status: &StatusResponse) -> Value {
             "service": lock.service,
             "lock": lock.kind(),
             "program": lock.program,
+            "job": lock.job,
             "holder": lock.holder,
             "fence": lock.fence,
             "release": lock.release,

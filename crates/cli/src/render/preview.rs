@@ -15,7 +15,7 @@ use super::{
     gates,
     ids::short,
     paint::{Paint, pad},
-    text::some_of,
+    text::{date, some_of},
 };
 
 /// Maximum number of batches to list per wave.
@@ -57,6 +57,12 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     }
     for (position, change) in ahead.definition_changes.iter().enumerate() {
         line(if position == 0 { "definition" } else { "" }, change);
+    }
+    for job in &ahead.jobs {
+        line("job", &format!("{}: {} ({})", job.job, job.schedule, job.zone));
+        let times: Vec<String> = job.next_ms.iter().map(|at| date(*at)).collect();
+        let next = format!("next: {} UTC", times.join(", "));
+        line("", if times.is_empty() { "would not run: no host allows jobs" } else { &next });
     }
     line("schema", &ahead.release.as_ref().and_then(super::schema_line).unwrap_or_default());
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());

@@ -27,13 +27,14 @@ impl Printer {
     pub(crate) fn runs(&mut self, runs: &[RunStatus], missing: &[String]) {
         let mut table = Table::new(["RUN", "STATE", "STARTED", "BY", "RELEASE", "COMMAND"]);
         for run in runs {
+            let job = if run.job.is_empty() { String::new() } else { format!("job {}: ", run.job) };
             table.row([
                 run.run.clone(),
                 state(run),
                 date(run.began_ms),
                 run.started_by.clone(),
                 short(&run.release),
-                run.command.join(" "),
+                job + &run.command.join(" "),
             ]);
         }
         let text = |paint| if table.is_empty() { "no runs".to_owned() } else { table.text(paint) };
@@ -44,6 +45,7 @@ impl Printer {
 fn state(status: &RunStatus) -> String {
     match status.exit_code {
         _ if status.running => "running".into(),
+        _ if status.timed_out => "timed out".into(),
         _ if status.stopped => "stopped".into(),
         Some(code) => format!("exit code {code}"),
         None => "result unknown".into(),

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use api::{
     v1::{
-        Availability, Channel, Downtime, HostStatus, MigrationWord, PartState, Rollout, RolloutKind,
-        ServiceStatus, StatusResponse,
+        Availability, Channel, Downtime, HostStatus, JobStatus, MigrationWord, PartState, Rollout,
+        RolloutKind, ServiceStatus, StatusResponse,
     },
     word,
 };
@@ -248,6 +248,17 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
+fn job_lines(service: &ServiceStatus, job: &JobStatus, paint: Paint) -> Vec<String> {
+    let last = match &job.last {
+        Some(last) if last.is_failure() => paint.bad(&format!("last run {last}")),
+        Some(last) => format!("last run {last}"),
+        None => "no result yet".to_owned(),
+    };
+    let hint = job.last.as_ref().and_then(|last| last.output_hint(service));
+    let facts = [last].into_iter().chain(hint).chain(job.notes()).map(|fact| format!("  {fact}"));
+    [format!("job {}: {}", job.job, job.timing())].into_iter().chain(facts).collect()
+}
+
 pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
     let paint = options.paint;
     let mut line = |line: &str| {
@@ -289,6 +300,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
     line(&format!("rollout slots: {} ({held})", slots.limit));
     gates::lines(service, paint).iter().for_each(|gate| line(gate));
     service.database.iter().flat_map(super::database_lines).for_each(|fact| line(&fact));
+    service.jobs.iter().flat_map(|job| job_lines(service, job, paint)).for_each(|fact| line(&fact));
     // Hide failures that predate the last successful push.
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine

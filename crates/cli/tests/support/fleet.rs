@@ -229,6 +229,8 @@ pub(crate) fn service() -> ServiceStatus {
             program: "bin/migrate".into(),
         }),
         mixed: false,
+        jobs: Vec::new(),
+        unreported_job_hosts: Vec::new(),
         database: None,
         channel: Some(Channel {
             url: "s3://releases/web".into(),

@@ -122,3 +122,65 @@ fn assets_need_a_fleet_level() {
     let application = read("[service.web]\nassets = 'public/assets'").unwrap();
     assert_eq!(application.record.newest_key().unwrap().name(), "assets");
 }
+
+const JOB: &str = "[job.cleanup]\ncommand = ['rake']\nschedule = '17 3 * * *'\n";
+
+#[test]
+fn job_defaults_to_the_first_service_and_utc() {
+    let record = read(&format!("[service.web]\n[service.api]\n{JOB}")).unwrap().record;
+    let job = &record.jobs[0];
+    assert_eq!((job.service.as_str(), job.schedule.zone.as_str()), ("web", "UTC"));
+    assert_eq!(job.timeout, Duration::from_hours(1));
+    let refusal = record.newest_key().unwrap().refusal("upgrade");
+    assert!(refusal.contains("\"job\" in deployinator.toml (line 4) needs fleet level 5"), "{refusal}");
+}
+
+#[test]
+fn record_with_other_jobs_does_not_match() {
+    let text =
+        format!("[service.web]\n[service.api]\n{JOB}service = 'api'\nzone = 'Asia/Tokyo'\ntimeout = '2h'");
+    let application = read(&text).unwrap();
+    assert!(application.matches(&application.record));
+    for (from, to) in [
+        ("cleanup", "other"),
+        ("rake", "sh"),
+        ("17", "18"),
+        ("'api'", "'web'"),
+        ("Tokyo", "Seoul"),
+        ("2h", "3h"),
+    ] {
+        assert!(!application.matches(&read(&text.replace(from, to)).unwrap().record), "{to}");
+    }
+}
+
+#[test]
+fn bad_jobs_are_refused_with_their_line() {
+    let many: String = (0..33).map(|index| JOB.replace("cleanup", &format!("j{index}"))).collect();
+    for (text, expected) in [
+        (JOB.replace("17 3", "3 27"), "5: job.cleanup.schedule: is not valid cron syntax"),
+        (JOB.replace("17 3", "3"), "5: job.cleanup.schedule: must have five fields"),
+        (JOB.replace("* * *", "31 4 *"), "5: job.cleanup.schedule: never fires"),
+        (JOB.replace("* * *", "1 * 1"), "5: job.cleanup.schedule: restricts both"),
+        (JOB.replace("schedule", "#"), "3: job.cleanup.schedule: is required"),
+        (JOB.replace("command", "#"), "3: job.cleanup.command: is required"),
+        (JOB.replace("['rake']", "[]"), "4: job.cleanup.command: must be a list"),
+        (JOB.replace("cleanup", "Cleanup"), "3: job.Cleanup: the name may contain only"),
+        (JOB.replace("job.", "jobs."), "3: jobs: unknown key; did you mean \"job\"?"),
+        (JOB.replace("rake", &"a".repeat(9000)), "2: service: the definitions exceed"),
+        (format!("{JOB}zone = 'Berlin'"), "6: job.cleanup.zone: unknown time zone"),
+        (format!("{JOB}service = 'api'"), "6: job.cleanup.service: this file has no [service.api]"),
+        (format!("{JOB}timeout = '0s'"), "6: job.cleanup.timeout: must be 1s to 7days"),
+        (format!("{JOB}retries = 1"), "6: job.cleanup.retries: unknown key"),
+        (many, "99: job.j32: a file can have at most 32 jobs"),
+        ("jobs = false".into(), "3: service.web.jobs: only the hosts can set it"),
+    ] {
+        let found = read(&format!("[service.web]\n{text}")).unwrap_err();
+        assert!(found.starts_with(&format!("deployinator.toml:{expected}")), "{found}");
+    }
+}
+
+#[test]
+fn only_the_jobs_key_disables_jobs() {
+    assert!(host("run = false").allows_jobs());
+    assert!(!host("jobs = false").allows_jobs());
+}

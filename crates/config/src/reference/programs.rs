@@ -104,6 +104,12 @@ fn commands() -> Vec<Key> {
             "`true`; `false` with `signatures`",
             "Whether operators may [run commands](reference/run.md) as this service.",
         ),
+        key(
+            "service.NAME.jobs",
+            "boolean",
+            "`true`",
+            "Whether this host runs the service's [scheduled jobs](reference/jobs.md#hosts).",
+        ),
     ]
 }
 

@@ -85,6 +85,7 @@ instances_at_once = 1
     command = ["bin/worker", "-q"]
     before_migrate = ["/bin/backup"]
     run = true
+    jobs = false
     group = "g"
 metadata = false
 mounts = ["/srv/media:/media:rw"]

@@ -206,6 +206,7 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
         command: fragment.command.optional()?,
         before_migrate: fragment.before_migrate.optional()?,
         run: fragment.run.optional()?,
+        jobs: fragment.jobs.optional()?,
         user: user?,
         group: group?,
         working_directory: working_directory?,

@@ -62,6 +62,7 @@ impl Stand {
             channel: None,
             notifies: false,
             beside_fallback: false,
+            declines_jobs: false,
             backs_up: false,
         };
         let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();

@@ -81,6 +81,9 @@ struct Arguments {
     /// Adds hosts that change together, the fallback to stopping first, and urgent rollbacks.
     #[arg(long, conflicts_with_all = ["systems", "rate"])]
     fast: bool,
+    /// Adds scheduled jobs, wrong wall clocks and recoveries.
+    #[arg(long, conflicts_with_all = ["systems", "advice", "gates", "basic", "rate"])]
+    cron: bool,
     /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
     advice: bool,
@@ -90,7 +93,7 @@ struct Arguments {
     /// Plays all seeds, and prints a line for each one that breaks a promise.
     #[arg(long)]
     keep_going: bool,
-    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates or --advice, what was never met is a failure.
+    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates, --advice or --cron, what was never met is a failure.
     #[arg(long)]
     coverage: bool,
     /// Measures how many calm rollouts over so many hosts one core plays in a second.
@@ -108,6 +111,7 @@ impl Arguments {
         let scenario = if self.advice { Scenario::with_advice(seed) } else { draw(seed) };
         let scenario = if self.gates { scenario.with_gates() } else { scenario };
         let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
+        let scenario = if self.cron { scenario.with_jobs() } else { scenario };
         match &self.items {
             Some(items) => scenario.only(items),
             None => scenario,
@@ -225,6 +229,8 @@ fn search(arguments: &Arguments) -> ExitCode {
         gates::NAMES
     } else if arguments.advice {
         world::advice::NAMES
+    } else if arguments.cron {
+        world::jobs::NAMES
     } else if arguments.systems {
         system::NAMES
     } else {
@@ -241,7 +247,11 @@ fn search(arguments: &Arguments) -> ExitCode {
                 found.rollouts,
                 began.elapsed().as_secs()
             );
-            let enough = if arguments.gates || arguments.advice { gates::ENOUGH } else { coverage::ENOUGH };
+            let enough = if arguments.gates || arguments.advice || arguments.cron {
+                gates::ENOUGH
+            } else {
+                coverage::ENOUGH
+            };
             if arguments.coverage {
                 covered(&found.coverage, names, enough <= played)
             } else {
@@ -340,6 +350,7 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
         (arguments.gates, " --gates"),
         (arguments.advice, " --advice"),
         (arguments.fast, " --fast"),
+        (arguments.cron, " --cron"),
     ];
     let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
     if arguments.systems {

@@ -44,6 +44,11 @@ fn fast_rollouts_keep_their_promises() {
 }
 
 #[test]
+fn jobs_keep_their_promises() {
+    assert_seeds_pass("--cron", 20);
+}
+
+#[test]
 fn systems_keep_their_promises() {
     assert_seeds_pass("--systems", 20);
 }

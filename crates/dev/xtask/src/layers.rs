@@ -134,6 +134,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("aws-sdk-", &["aws"]),
     ("aws-sigv4", &["aws"]),
     ("aws-smithy-", &["aws"]),
+    ("croner", &["schedule"]),
     ("hyper-rustls", &["httpclient"]),
     ("jiff", &["schedule"]),
     ("oci-spec", &["ociimage"]),

@@ -79,6 +79,9 @@ struct Mutant {
     /// It is looked for with `--fast`.
     #[serde(default)]
     fast: bool,
+    /// It is looked for with `--cron`.
+    #[serde(default)]
+    cron: bool,
     /// The replay of the recorded logs must notice it too.
     #[serde(default)]
     replay: bool,

@@ -16,13 +16,14 @@ pub(crate) const SIM: &str = "deployinator-sim";
 /// The recorded logs of the released fleet levels.
 const LOGS: &str = "crates/dev/sim/logs";
 /// How many seeds `cargo verify` plays, and with which options. A seed with gates takes longer, and reaches its coverage sooner.
-const RUNS: [(&str, &[&str]); 6] = [
+const RUNS: [(&str, &[&str]); 7] = [
     ("2000", &[]),
     ("2000", &["--systems"]),
     ("500", &["--gates"]),
     ("500", &["--systems", "--gates"]),
     ("500", &["--advice"]),
     ("1000", &["--fast"]),
+    ("500", &["--cron"]),
 ];
 
 /// Builds the simulator and becomes it; returns only when that does not work.

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
 };
 
 use config::Programs;
@@ -85,7 +85,7 @@ impl World {
     }
 
     /// Reads the service's secret values, and returns all that are known.
-    pub(super) fn mask(&self) -> Arc<Mask> {
+    pub fn mask(&self) -> Arc<Mask> {
         self.masks.with(&self.secret_store().map(|store| store.files()).unwrap_or_default());
         self.masks.with(&self.programs.environment_files)
     }
@@ -127,6 +127,8 @@ pub struct Site {
     /// Held while assets are shared, for the same reason.
     pub(super) sharing_assets: Arc<tokio::sync::Mutex<()>>,
     pub(super) spare_stagings: Mutex<SpareStagings>,
+    /// The last check of the balancer has passed. Both sides share it.
+    pub(crate) is_balancer_usable: Arc<AtomicBool>,
 }
 
 /// Other programs on the service's ports.
@@ -158,6 +160,7 @@ impl Site {
             check_running: Arc::default(),
             sharing_assets: Arc::default(),
             spare_stagings: Mutex::default(),
+            is_balancer_usable: Arc::default(),
         }
     }
 

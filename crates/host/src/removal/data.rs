@@ -10,7 +10,7 @@ use config::Settings;
 use model::ServiceName;
 
 use super::{RemovalError, delete};
-use crate::{data, orphans, sharing, writable};
+use crate::{data, sharing, writable};
 
 fn folders(state: &Path, service: &ServiceName) -> [PathBuf; 2] {
     [data::FOLDER, writable::HOMES].map(|parent| state.join(parent).join(service.as_str()))
@@ -25,7 +25,7 @@ pub(super) fn list(state: &Path, service: &ServiceName) -> Vec<String> {
 /// Deletes the data, except what other services use. Other hosts may share what is linked or mounted, so that stays
 /// too. Returns what is kept.
 pub(super) fn delete_unused(settings: &Settings, service: &ServiceName) -> Result<Vec<String>, RemovalError> {
-    let used = used_paths(settings);
+    let used = used_paths(settings, service);
     let mut kept = of_removed_partners(settings, service);
     for folder in folders(&settings.agent.state_dir, service).into_iter().filter(|it| it.exists()) {
         let is_external = |path: &Path| path.is_symlink() || is_mount_point(path);
@@ -77,13 +77,13 @@ fn is_mount_point(folder: &Path) -> bool {
     fs::remove_dir(folder).is_err_and(|error| error.kind() == ErrorKind::ResourceBusy)
 }
 
-/// The persistent folders and mounts of the remaining services, with every link on the way to them.
-fn used_paths(settings: &Settings) -> Vec<(String, PathBuf)> {
-    let data = settings.agent.state_dir.join(data::FOLDER);
-    let running = orphans::removed(settings).filter(|(_, dir)| orphans::running(dir).is_some());
+/// The persistent folders and mounts of all other services, with every link on the way to them. A service counts until
+/// its own data is deleted, even if it is stopped or removed.
+fn used_paths(settings: &Settings, removed: &ServiceName) -> Vec<(String, PathBuf)> {
+    let folders = entries(&settings.agent.state_dir.join(data::FOLDER));
     let mut starts = Vec::new();
-    for name in settings.services.keys().map(ToString::to_string).chain(running.map(|(name, _)| name)) {
-        let folder = data.join(&name);
+    for folder in folders.into_iter().filter(|folder| !folder.ends_with(removed.as_str())) {
+        let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let shared = entries(&folder.join(data::SHARED));
         starts.extend(
             entries(&folder).into_iter().chain(shared).chain([folder]).map(|path| (name.clone(), path)),

@@ -16,11 +16,16 @@ use ports::{Balancer, Fault, FaultKind, Target, TargetHealth, fault::Chain};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use crate::driver::{World, Worlds};
+use crate::{
+    driver::{World, Worlds},
+    runs::jobs,
+};
 
 /// The time for all drains and running migrations. `TimeoutStopSec` in the agent's unit must exceed this plus
 /// [`STOP_LIMIT`].
 const DRAIN_LIMIT: Duration = Duration::from_secs(60);
+/// The time for running jobs to finish. The rest of [`DRAIN_LIMIT`] is for stopping them.
+const JOB_LIMIT: Duration = Duration::from_secs(45);
 /// The sum of the grace periods of all waves.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
 /// Timeout for a keeper's answer, in addition to a grace period.
@@ -40,7 +45,11 @@ pub struct Service {
 /// Drains all services at once, and then stops them in order. Returns whether all have stopped.
 pub async fn run(services: &[Service]) -> bool {
     let drains = services.iter().flat_map(|service| service.sides().map(|side| service.drain(side)));
-    tokio::join!(join_all(drains), join_all(services.iter().map(Service::await_migration)));
+    tokio::join!(
+        join_all(drains),
+        join_all(services.iter().map(Service::await_migration)),
+        join_all(services.iter().map(Service::end_jobs))
+    );
 
     let waves = order::waves(services.iter().map(|service| (&service.name, &service.after)).collect());
     let deadline = Instant::now() + STOP_LIMIT;
@@ -96,6 +105,22 @@ impl Service {
         };
         if timeout(DRAIN_LIMIT, ended).await.is_err() {
             warn!(service = %self.name, "the shutdown will interrupt a migration");
+        }
+    }
+
+    /// Jobs end before the services that they may use. The next agent reports their results.
+    async fn end_jobs(&self) {
+        let began = Instant::now();
+        while let Ok(running) = jobs::running(&self.worlds.first.site.directories.state, &self.name)
+            && !running.is_empty()
+            && began.elapsed() < DRAIN_LIMIT
+        {
+            if began.elapsed() >= JOB_LIMIT
+                && let Err(error) = running.iter().try_for_each(|(run, _)| run.stop())
+            {
+                warn!(service = %self.name, %error, "cannot stop a job");
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -14,6 +14,7 @@ mod database;
 mod event;
 mod gates;
 mod hosts;
+mod jobs;
 mod migration;
 mod removal;
 mod rollback;
@@ -73,6 +74,7 @@ pub use self::{
     },
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
+    jobs::{AssignedJobs, Job, JobEnd, JobReport, JobResult, JobRun, JobStep, JobTrigger, JobWait},
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
     removal::{AssignedRemoval, Removal, RemovalRequest, RemovalState},
     rollback::{
@@ -214,6 +216,11 @@ impl Fleet {
                 self.check_not_replaced()?;
                 self.check_readable(act)?;
                 self.drain_host(host, services, &self.recorded(by), writer)
+            }
+            Act::Job { service, job, step } => {
+                self.check_not_replaced()?;
+                self.check_readable(act)?;
+                self.context(service, writer)?.apply_job_step(job, step)
             }
             Act::ParkHost { host } => {
                 self.check_readable(act)?;

@@ -129,6 +129,7 @@ impl ServiceContext<'_> {
         if let Some(host) = self.members().map(|(host, _)| host).find(is_selected) {
             return Err(Rejection::StillDeclared { service: self.name.clone(), host: host.clone() }.into());
         }
+        self.view().check_no_jobs((self.name, self.service), |run| is_selected(&&run.host))?;
         let is_last = self.members().next().is_none();
         if is_last {
             self.check_no_contract()?;

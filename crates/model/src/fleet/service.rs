@@ -8,11 +8,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ApplicationName, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
+    ApplicationName, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Adoption, ChannelState, Contract, Database, EventKind, HostService, MigrationLock, MigrationState,
-        Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat, Rollout, RolloutKind,
-        RolloutPhase, Secrets, Submitted, context::ServiceContext,
+        Adoption, ChannelState, Contract, Database, EventKind, HostService, Job, MigrationLock,
+        MigrationState, Migrations, Operator, Quarantine, Refusal, Removal, Reply, Retreat, Rollout,
+        RolloutKind, RolloutPhase, Secrets, Submitted, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -91,6 +91,11 @@ pub struct Service {
     /// The hosts that are to delete the service's files, or that have kept some.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<HostId, Removal>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs: BTreeMap<JobName, Arc<Job>>,
+    /// The hosts that may be running jobs which a lost log granted.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unreported_job_hosts: BTreeSet<HostId>,
 }
 
 impl Service {

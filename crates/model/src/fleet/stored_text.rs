@@ -279,6 +279,15 @@ fn obstacle_text(obstacle: &Obstacle) -> String {
              them is available for this release"
         ),
         Obstacle::OtherService { service } => format!("{service} goes first"),
+        Obstacle::JobRunning { service, job, host, .. } => {
+            format!("the job {job} of {service} is running on {host}")
+        }
+        Obstacle::JobHostSilent { service, job, host } => {
+            format!("{host} is unreachable, and holds the lock of the job {job} of {service}")
+        }
+        Obstacle::JobsUnreported { service, host } => {
+            format!("{host} may be running a job of {service} from before the recovery")
+        }
         Obstacle::ContractDue { generation, .. } => format!(
             "bin/contract of schema generation {generation} has never run, and a later \
              generation would skip it"

@@ -49,6 +49,8 @@ impl Host {
         match result {
             Ok(staged) => {
                 self.calls.query_staged.succeeded();
+                // An attempt may fail after it has stored the release. The prestart check takes over from here.
+                self.staging.failed.retain(|release, _| !staged.contains(release));
                 self.seen.staged = Some(staged);
             }
             Err(fault) => self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),

@@ -244,7 +244,13 @@ impl Why {
             | Self::Secrets { host, .. }
             | Self::Migrating { host }
             | Self::RunningTask { host, .. }
-            | Self::Blocked { obstacle: Obstacle::OldRelease { host, .. } }
+            | Self::Blocked {
+                obstacle:
+                    Obstacle::OldRelease { host, .. }
+                    | Obstacle::JobRunning { host, .. }
+                    | Obstacle::JobHostSilent { host, .. }
+                    | Obstacle::JobsUnreported { host, .. },
+            }
             | Self::MigrationUnknown { host, .. }
             | Self::MigrationFailed { host, .. }
             | Self::Changing { host, .. }

@@ -12,6 +12,7 @@ mod gates;
 mod handoff;
 pub mod hold;
 mod host_index;
+pub mod jobs;
 mod joiners;
 mod maintenance;
 mod migrating;
@@ -188,6 +189,7 @@ impl<'a> ServicePlanner<'a> {
     fn plan_joiners_and_contract(&mut self) {
         self.plan_joiners();
         self.contract();
+        self.hold_lost_jobs();
         self.record_held();
         self.hold_changing_hosts(self.service.active());
     }

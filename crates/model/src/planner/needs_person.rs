@@ -89,7 +89,10 @@ impl ServicePlanner<'_> {
             | Obstacle::Restored { .. }
             | Obstacle::ContractDue { .. }
             | Obstacle::NoBackupHost { .. } => true,
-            Obstacle::OtherService { .. } => false,
+            Obstacle::OtherService { .. } | Obstacle::JobRunning { .. } => false,
+            Obstacle::JobHostSilent { host, .. } | Obstacle::JobsUnreported { host, .. } => {
+                self.is_missing(host)
+            }
             Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
             // The contract waits for this service's hosts, whose rollout waits for the contract.
             Obstacle::ContractPending { generation, .. } if self.keeps_generation_below(*generation) => true,

@@ -116,7 +116,9 @@ pub(super) fn preview_with_limit(
         Reply::Accepted(rollout) => (rollout, true),
         Reply::Joined(rollout) => (rollout, false),
         Reply::Refused(refusal) => return Err(refusal),
-        Reply::Done | Reply::Planned(_) => return Err(Refusal::NotNow("a push was not answered".into())),
+        Reply::Done | Reply::Planned(_) | Reply::JobGranted { .. } => {
+            return Err(Refusal::NotNow("a push was not answered".into()));
+        }
     };
     let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
     let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     HostId, RolloutId, ServiceName, Timestamp,
     fleet::{Fleet, Rollout, Timer},
+    time::WallTime,
 };
 
 /// The leader's record of status reports, timers and gate readings.
@@ -23,6 +24,8 @@ pub struct Sightings {
     silent_after: Duration,
     elected_at: Timestamp,
     last_report: BTreeMap<HostId, Timestamp>,
+    /// The last wall-clock reading of each host, and when it arrived.
+    clocks: BTreeMap<HostId, (WallTime, Timestamp)>,
     /// When this leader first saw each host in the fleet.
     known: BTreeMap<HostId, Timestamp>,
     stopwatches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
@@ -59,6 +62,7 @@ impl Sightings {
             silent_after,
             elected_at: now,
             last_report: BTreeMap::new(),
+            clocks: BTreeMap::new(),
             known: BTreeMap::new(),
             stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
@@ -93,6 +97,18 @@ impl Sightings {
     /// Records a status report, received at `now` on the leader's clock.
     pub fn hear(&mut self, host: &HostId, now: Timestamp) {
         self.last_report.insert(host.clone(), now);
+    }
+
+    /// Records the wall clock in a status report. Only those of voters are needed.
+    pub fn record_clock(&mut self, host: &HostId, wall: WallTime, now: Timestamp) {
+        self.clocks.insert(host.clone(), (wall, now));
+        self.clocks.retain(|host, _| self.voters.contains(host));
+    }
+
+    /// The host's wall clock now. It does not depend on the leader's, which may have been set since the report.
+    pub(super) fn clock_of(&self, host: &HostId, now: Timestamp) -> Option<WallTime> {
+        let (wall, at) = self.clocks.get(host)?;
+        Some(WallTime(wall.0.saturating_add(now.0.saturating_sub(at.0))))
     }
 
     /// Whether a host lacks signatures. Signing may take days, so it does not count against the staging deadline.

@@ -1,4 +1,4 @@
-//! The keeper of one operator's command: it starts the command once, records the result, and exits.
+//! The keeper of one command or job: it starts the command once, records the result, and exits.
 //!
 //! The command inherits the keeper's standard streams, so the keeper relays no data. The agent sends two signals:
 //! SIGTERM stops the command, and SIGUSR1 confirms that the input is complete.
@@ -29,7 +29,7 @@ use crate::{
     cgroup::Group,
     logs,
     processes::{self, GroupLeader, Identity},
-    runs::{Mode, Request, Run},
+    runs::{Mode, Record, Request, Run},
 };
 
 /// The time between the stop signal and SIGKILL.
@@ -62,8 +62,7 @@ async fn event_loop(dir: &Path) -> io::Result<()> {
             record.process = Some(process);
             // The agent could neither find nor stop a command that is not recorded.
             if run.save(&record).is_ok() {
-                let (exit, stopped) = events.supervise(&run, &request, process).await;
-                (record.exit, record.stopped) = (Some(exit), stopped);
+                events.supervise(&run, &request, process, &mut record).await;
             }
             kill_remaining(&request.launch, process).await;
         }
@@ -135,9 +134,10 @@ impl Events {
         })
     }
 
-    /// Waits for the command to exit. Also returns whether it was interrupted.
-    async fn supervise(&mut self, run: &Run, request: &Request, process: Identity) -> (Exit, bool) {
-        let (mut must_stop, mut kill_at) = (false, None);
+    /// Waits for the command to exit, and notes the result in `record`.
+    async fn supervise(&mut self, run: &Run, request: &Request, process: Identity, record: &mut Record) {
+        let mut must_stop = false;
+        let mut kill_at = None;
         loop {
             tokio::select! {
                 _ = self.child.recv() => (),
@@ -152,10 +152,14 @@ impl Events {
             } else {
                 must_stop |= is_disconnected();
             }
-            if let Some(exit) = exit {
-                return (exit, must_stop);
+            if exit.is_some() {
+                record.exit = exit;
+                record.stopped = must_stop;
+                record.duration = record.elapsed();
+                return;
             }
-            if must_stop && kill_at.is_none() {
+            record.timed_out |= !must_stop && record.is_overdue();
+            if (must_stop || record.timed_out) && kill_at.is_none() {
                 kill_at = Some(Instant::now() + STOP_GRACE);
                 // Interactive shells ignore SIGTERM.
                 let stop = if matches!(request.mode, Mode::Terminal(_)) { Signal::HUP } else { Signal::TERM };

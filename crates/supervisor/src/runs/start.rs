@@ -37,6 +37,9 @@ impl Run {
             not_started: None,
             exit: None,
             stopped: false,
+            timed_out: false,
+            began_ticks: processes::ticks(),
+            duration: Duration::ZERO,
         };
         let discard = |error| {
             // Ignore cleanup errors, and report the original error.

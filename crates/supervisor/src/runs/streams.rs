@@ -78,6 +78,8 @@ pub(super) fn open(mode: Mode, modes: &Modes, log: &Path) -> io::Result<([Stdio;
     match mode {
         Mode::Detached => {
             let log = File::options().append(true).create_new(true).open(log)?;
+            // The lock lasts until the last process that has inherited the file exits.
+            log.lock()?;
             Ok(([Stdio::null(), log.try_clone()?.into(), log.into()], None))
         }
         Mode::Pipes => {

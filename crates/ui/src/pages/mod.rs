@@ -8,6 +8,7 @@ mod chart;
 mod failures;
 mod gates;
 mod hosts;
+mod jobs;
 mod layout;
 mod overview;
 mod rollout;

@@ -8,7 +8,7 @@ use api::{
 use maud::{Markup, html};
 
 use super::{
-    Page, activity, advice, failures, gates, hosts, rollout,
+    Page, activity, advice, failures, gates, hosts, jobs, rollout,
     widgets::{self, Tone, badge, operator},
 };
 use crate::route::Route;
@@ -27,6 +27,7 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         (advice::waits(page, service))
         @if let Some(current) = current { (rollout::details(page, service, current)) }
         (hosts::render(page, service))
+        (jobs::render(page, service))
         (history(page, service))
         div.columns #columns {
             (activity::render(page, page.snapshot.events_of(&service.service), false))

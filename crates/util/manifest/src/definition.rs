@@ -29,7 +29,10 @@ pub fn definition_of(
             Some(format!("line {line}: service.{name}: {}", service_problem(root, definition)?))
         };
     let services = application.record.services.iter().zip(&application.services).filter_map(of_service);
-    match tasks.chain(services).next() {
+    let jobs = application.record.jobs.iter().filter_map(|job| {
+        Some(format!("line {}: job.{}: {}", job.line, job.name, program_problem(root, &job.command)?))
+    });
+    match tasks.chain(services).chain(jobs).next() {
         Some(problem) => Err(Error::new(problem, CORRECT_IT)),
         None => Ok(Some(Arc::new(application.record.clone()))),
     }

@@ -16,6 +16,13 @@ const SYSTEM_FOLDERS: [&str; 3] = ["proc", "sys", "dev"];
 /// Every container can write there.
 pub(crate) const TEMPORARY_FOLDERS: [&str; 3] = ["/tmp", "/run", "/var/run"];
 
+/// Whether a `VOLUME` at this absolute path has no data that must survive a restart.
+#[must_use]
+pub fn is_temporary_volume(path: &Path) -> bool {
+    let mut folders = TEMPORARY_FOLDERS.into_iter().chain(SYSTEM_FOLDERS).chain(["/var/tmp"]);
+    folders.any(|folder| path.starts_with(Path::new("/").join(folder)))
+}
+
 /// The value of [`model::Release::definition`] for the image in `root`.
 pub(crate) fn definition(root: &Path, manifest: &Manifest) -> Result<record::Definition, Error> {
     if let Some(application) = manifest.application()? {
@@ -94,6 +101,10 @@ pub fn check_image(root: &Path, config: &Config, files: &impl Files) -> Result<(
         let ServiceDefinition { name, line, .. } = service;
         let checked = image.check_service(Some(service), definition);
         checked.map_err(|problem| format!("{FILE}: line {line}: service.{name}: {problem}"))?;
+        for job in application.record.jobs.iter().filter(|job| job.service == *name) {
+            let checked = image.check_command(Some(service), definition, Some(&job.command));
+            checked.map_err(|problem| format!("{FILE}: line {}: job.{}: {problem}", job.line, job.name))?;
+        }
     }
     image.check_tasks(application)
 }

@@ -6,7 +6,7 @@ use config::{Definition, FIRST_UNPRIVILEGED_PORT, Tasks};
 use model::secrets::list;
 use ociimage::{Config, Files as _, Kind, Tree};
 
-use crate::{FILE, image::TEMPORARY_FOLDERS, read};
+use crate::{FILE, image::TEMPORARY_FOLDERS, is_temporary_volume, read};
 
 /// Describes what the image in `root` probably expects, but will not get. `None` if it cannot be read.
 pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
@@ -105,7 +105,8 @@ impl Image<'_> {
 
     fn container_warnings(&self, definition: &Definition, tasks: &Tasks, has_writable: bool) -> Vec<String> {
         let mut found = Vec::new();
-        for volume in self.volumes_outside(&definition.persistent) {
+        let volumes = self.volumes_outside(&definition.persistent);
+        for volume in volumes.into_iter().filter(|volume| !is_temporary_volume(volume)) {
             found.push(format!(
                 "the data in the image's VOLUME {volume:?} will be lost at each restart, unless the hosts mount it; list it \
                  under persistent in {FILE}"
@@ -137,7 +138,7 @@ impl Image<'_> {
         self.volumes_outside(&folders).into_iter().map(describe).collect()
     }
 
-    /// The volumes outside `folders`, except temporary ones.
+    /// The volumes outside `folders`, except those that are always writable.
     fn volumes_outside(&self, folders: &[PathBuf]) -> Vec<&PathBuf> {
         let folders = folders.iter().map(PathBuf::as_path).chain(TEMPORARY_FOLDERS.map(Path::new));
         let folders: Vec<_> = folders.filter_map(|folder| self.resolve(folder)).collect();

@@ -21,7 +21,7 @@ pub use self::{
     contract::contract_digest,
     definition::{definition_of, is_executable},
     file::{read, schema_of},
-    image::{CommandError, check_image, image_argv},
+    image::{CommandError, check_image, image_argv, is_temporary_volume},
     mistakes::likely_mistakes,
     tables::parse,
 };

@@ -59,7 +59,8 @@ pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String
     // A file that defines services is refused for any unknown key.
     if Application::is_defined_in(document) {
         let is_service = |name: &&String| {
-            document["service"].get(name.as_str()).is_some() && Some(name.as_str()) != cluster
+            document.get("service").and_then(|all| all.get(name.as_str())).is_some()
+                && Some(name.as_str()) != cluster
         };
         let tables = document.get("environment").and_then(Value::as_table).into_iter().flatten();
         let names = tables.filter(|(_, value)| value.is_table()).map(|(name, _)| name).filter(is_service);
@@ -88,7 +89,7 @@ fn ignored_services(document: &Table) -> Vec<String> {
         inner.or(value.as_array().map(|items| items.iter().any(Value::is_table))).unwrap_or(false)
     };
     let is_ignored = |(key, value): &(&String, &Value)| {
-        (resembles(key, "service") && has_tables(value))
+        ((resembles(key, "service") || ["job", "jobs"].contains(&key.as_str())) && has_tables(value))
             || (["migrate", "contract"].contains(&key.as_str()) && value.is_array())
             || (*key == "name" && document.get("version") == Some(&Value::Integer(1)))
     };

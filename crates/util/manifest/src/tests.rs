@@ -156,3 +156,31 @@ fn a_wrapper_that_names_its_store_path_is_a_mistake_if_the_service_has_folders()
         assert_eq!(found.iter().any(|it| it.contains("own store path")), is_mistake, "{keys}: {found:?}");
     }
 }
+
+const JOB: &str = "[job.cleanup]\ncommand = ['bin/cleanup']\nschedule = '@daily'\n";
+
+#[test]
+fn job_needs_its_program_in_a_folder_or_store_path() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    fs::write(root.join(FILE), format!("version = 1\nservice.web.command = ['sh']\n{JOB}")).unwrap();
+    for store in [None, root.parent()] {
+        let error = definition_of(root, store).unwrap_err();
+        assert_eq!(error.problem, "line 3: job.cleanup: the release has no bin/cleanup");
+    }
+    fs::create_dir(root.join("bin")).unwrap();
+    symlink("/bin/sh", root.join("bin/cleanup")).unwrap();
+    assert_eq!(definition_of(root, root.parent()).unwrap().unwrap().jobs.len(), 1);
+}
+
+#[test]
+fn job_without_a_service_is_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
+    fs::write(root.join(FILE), format!("version = 1\n{JOB}[environment.prod]")).unwrap();
+    assert!(definition_of(root, None).unwrap_err().problem.starts_with("line 2: job.cleanup: a job runs as"));
+    assert!(likely_mistakes(root, None, None).is_empty());
+
+    fs::write(root.join(FILE), JOB).unwrap();
+    assert!(likely_mistakes(root, None, None)[0].contains("job is ignored"));
+}

@@ -1,11 +1,12 @@
-//! Parses the time window of a gate, and computes when it opens and closes.
+//! Computes when a gate's time window opens and closes, and when a job is due.
 //!
 //! Guarantees: a window is open exactly while the local time in its zone is within one of its periods. A time that
 //! daylight saving skips does not open the window, and a repeated time opens it twice.
 //!
-//! Out of scope: cron syntax, and reading the clock. Time zones come from the system's database, which receives updates,
+//! Out of scope: reading the clock. Time zones come from the system's database, which receives updates,
 //! with a built-in copy as the fallback.
 
+mod cron;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::{iter, ops::RangeInclusive};
 use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 use model::{planner::WindowReading, policy::Window, time::WallTime};
 
+pub use cron::{CronError, check_cron, check_zone, due_times};
 pub use parse::{EVERY_WEEKS, Invalid};
 pub use week::{are_disjoint, warnings, weekly_hours};
 

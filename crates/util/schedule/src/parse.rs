@@ -134,7 +134,7 @@ fn date(text: &str) -> Result<Date, String> {
     date.ok_or_else(|| format!("{text:?} is not a date; write YYYY-MM-DD"))
 }
 
-fn zone(name: &str) -> Result<TimeZone, String> {
+pub(crate) fn zone(name: &str) -> Result<TimeZone, String> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
     // Reject `localtime`, a zone file on some systems, because its meaning would depend on which host is the leader.
     let zone = zone.filter(|zone| !zone.is_unknown() && !name.eq_ignore_ascii_case("localtime"));

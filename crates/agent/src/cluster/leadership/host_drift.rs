@@ -7,15 +7,13 @@ use model::{
     HostId, ServiceName,
     fleet::{Fleet, HostService, LEVEL_3},
     key::KeyId,
+    planner::jobs::MAX_CLOCK_SKEW_MS,
     time::WallTime,
 };
 use tls::{Expiries, Expiry};
 
 /// The reason why a fleet with older agents gets no notifications.
 pub(crate) const LEVEL_NOTICE: &str = "sends no notifications below fleet level 3: upgrade all agents";
-
-/// A clock that is off by more than this is reported. At five minutes of skew, new identity proofs are rejected.
-const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
 const MAX_NOTICES: usize = 16;
 const MAX_NOTICE_CHARS: usize = 400;

@@ -11,10 +11,11 @@ use std::{
 
 use host::clock;
 use model::{
-    HostId, ServiceName, Timestamp,
+    HostId, JobName, ServiceName, Timestamp,
     fleet::Fleet,
     host::Sighting,
-    planner::{Hold, Sightings, TimedHold},
+    planner::{Hold, Sightings, TimedHold, jobs::JobOutlook},
+    time::WallTime,
 };
 use tls::Expiry;
 use tokio::sync::Notify;
@@ -36,6 +37,7 @@ pub(crate) struct Leadership {
 pub(crate) struct LeaderState {
     pub(crate) sightings: Sightings,
     pub(crate) holds: Vec<(Hold, Option<Duration>)>,
+    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobOutlook>,
     reports: BTreeMap<HostId, (Timestamp, ServiceReports)>,
     channel_errors: BTreeMap<ServiceName, String>,
     pub(crate) channel_contents: BTreeMap<ServiceName, ChannelContent>,
@@ -57,7 +59,16 @@ pub(crate) struct ChannelContent {
 impl LeaderState {
     fn new(sightings: Sightings) -> Self {
         let (holds, reports, channel_errors, channel_contents, profiles, expired) = Default::default();
-        Self { sightings, holds, reports, channel_errors, channel_contents, profiles, expired }
+        Self {
+            sightings,
+            holds,
+            jobs: BTreeMap::new(),
+            reports,
+            channel_errors,
+            channel_contents,
+            profiles,
+            expired,
+        }
     }
 }
 
@@ -65,6 +76,7 @@ impl LeaderState {
 pub(crate) struct View {
     /// The reasons why rollouts are waiting.
     pub(crate) holds: Vec<TimedHold>,
+    pub(crate) jobs: BTreeMap<(ServiceName, JobName), JobOutlook>,
     /// The age and content of each host's last status report.
     pub(crate) hosts: BTreeMap<HostId, (Duration, ServiceReports)>,
     /// The silent hosts, and how long each has been silent.
@@ -100,6 +112,10 @@ impl Leadership {
         let Some(leadership) = inner.as_mut() else { return false };
         let was_silent = !leadership.sightings.heard(host) || leadership.sightings.is_silent(host, now);
         leadership.sightings.hear(host, now);
+        if let Some(ahead_ms) = profile.ahead_ms {
+            let wall = WallTime(clock::wall().0.saturating_add_signed(ahead_ms));
+            leadership.sightings.record_clock(host, wall, now);
+        }
         leadership.reports.insert(host.clone(), (now, reports));
         leadership.profiles.0.insert(host.clone(), profile);
         leadership.expired.remove(host);
@@ -137,8 +153,16 @@ impl Leadership {
     pub(crate) fn view(&self) -> Option<View> {
         let now = clock::now();
         let mut inner = self.lock();
-        let LeaderState { sightings, holds, reports, channel_errors, channel_contents, profiles, expired } =
-            inner.as_mut()?;
+        let LeaderState {
+            sightings,
+            holds,
+            jobs,
+            reports,
+            channel_errors,
+            channel_contents,
+            profiles,
+            expired,
+        } = inner.as_mut()?;
         let holds = sightings.time(holds, now);
         let hosts =
             reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
@@ -146,6 +170,7 @@ impl Leadership {
             (sightings.silences(now), channel_errors.clone(), profiles.clone());
         Some(View {
             holds,
+            jobs: jobs.clone(),
             hosts: hosts.collect(),
             silent,
             channel_errors,

@@ -58,3 +58,13 @@ fn instances_change_together_until_they_run_at_their_new_port() {
         assert_eq!(new.towards(&new, restarted).settings.instances_at_once, at_once);
     }
 }
+
+#[test]
+fn turning_jobs_off_needs_no_restart() {
+    let old = table("");
+    let new = table("jobs = false");
+    let situation = Situation { scope: Scope::Launch, started: &old.keys, is_balancer_reloaded: true };
+    let reloaded = old.towards(&new, situation);
+    assert!(!reloaded.settings.allows_jobs());
+    assert!(reloaded.pending(&old.keys, &new).is_empty());
+}

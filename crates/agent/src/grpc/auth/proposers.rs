@@ -41,6 +41,7 @@ pub(crate) fn check_proposer(
         | Act::LiftBan { .. }
         | Act::Depart { evidence: Evidence::Removed(_), .. } => Ok(()),
         Act::Plan { .. }
+        | Act::Job { .. }
         | Act::ParkHost { .. }
         | Act::Outbox(_)
         | Act::Key(_)

@@ -28,7 +28,7 @@ use crate::{
     grpc::auth::{principal::Principal, scope},
     leader::gates::sight_window,
     membership::handle::Membership,
-    status::{Source, system::without_previous_apply},
+    status::{Source, jobs, system::without_previous_apply},
 };
 
 pub(crate) async fn push(
@@ -158,8 +158,12 @@ fn describe(
 ) -> v1::PreviewPushResponse {
     let service = simulated.ahead.service.clone();
     let completed = fleet.services.get(&service).and_then(|known| known.last_completed());
+    let release = &simulated.ahead.release;
+    let before = completed.cloned().map(v1::Release::from);
+    let job_changes = v1::Release::from(release.clone()).job_changes(before.as_ref(), service.as_str());
     let preview = v1::PreviewPushResponse {
-        definition_changes: simulated.ahead.release.definition_changes(&service, completed),
+        definition_changes: [release.definition_changes(&service, completed), job_changes].concat(),
+        jobs: jobs::preview(fleet, &service, release),
         answered_by: leader.to_string(),
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),

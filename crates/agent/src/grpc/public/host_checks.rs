@@ -36,6 +36,8 @@ pub(super) struct Warnings {
     pub(super) data: Vec<String>,
     /// Settings of hosts that change the meaning of the release's.
     settings: Vec<String>,
+    /// The jobs that the release adds, changes or removes. They are reported apart from the warnings.
+    pub(super) job_changes: Vec<String>,
 }
 
 impl Warnings {
@@ -72,8 +74,9 @@ impl Dispatcher {
         let mut all = Warnings::default();
         let mut reported = BTreeSet::new();
         for checked in join_all(checks).await {
-            let (data, answers) = checked?;
-            all.data.extend(data);
+            let (found, answers) = checked?;
+            all.data.extend(found.data);
+            all.job_changes.extend(found.job_changes);
             all.settings.extend(merge_warnings(&answers));
             reported.extend(answers.into_values().flat_map(|answer| answer.exposed_ports));
         }
@@ -81,19 +84,19 @@ impl Dispatcher {
         Ok((all, reported.into_iter().collect()))
     }
 
-    /// Returns the warnings about data, and the hosts' answers.
+    /// Returns the warnings about data, the changes to jobs, and the hosts' answers.
     async fn check_service_on_hosts(
         &self,
         push: &Push,
         service: &ServiceName,
         release: &Release,
         exposed: &[u32],
-    ) -> Result<(Vec<String>, Answers), Status> {
+    ) -> Result<(Warnings, Answers), Status> {
         let membership = self.membership()?;
         let link = &membership.link;
         // Without a status there is no leader, and the push fails too.
         let fleet = self.status_before_proposal(Some(service)).await;
-        let Some(status) = fleet.services.into_iter().next() else { return Ok((Vec::new(), Answers::new())) };
+        let Some(status) = fleet.services.into_iter().next() else { return Ok(Default::default()) };
         let request = v1::CheckDefinitionRequest {
             version: VERSION,
             cluster: link.cluster().to_string(),
@@ -115,8 +118,10 @@ impl Dispatcher {
             .collect();
         let answers: Answers = join_all(calls).await.into_iter().flatten().collect();
         refuse_obstacles(service, &answers)?;
+        let job_changes =
+            v1::Release::from(release.clone()).job_changes(status.completed.as_ref(), service.as_str());
         let data = dropped_folders::of_service(link, service, status, release).await;
-        Ok((data, answers))
+        Ok((Warnings { data, job_changes, settings: Vec::new() }, answers))
     }
 }
 

@@ -32,7 +32,7 @@ impl Dispatcher {
         incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
         self.check_pushed_policy(&push).await?;
         let release = self.resolve_release(&incoming, &push).await?;
-        let warnings = self.check_on_hosts(&push, &release).await?.all();
+        let warnings = self.check_on_hosts(&push, &release).await?;
         let (membership, mut unshared) = (self.membership()?, Vec::new());
         for service in push.services() {
             // A push by release id has fetched no archive to share.
@@ -49,7 +49,8 @@ impl Dispatcher {
             check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }
         self.add_warnings(&mut response, &services).await;
-        response.warnings.extend(warnings);
+        response.warnings.extend(warnings.all());
+        response.job_changes = warnings.job_changes;
         Ok(response)
     }
 }

@@ -5,7 +5,7 @@ use api::{Call, Operation, Texts, refusal, serve_operations, v1};
 use model::{
     HostId,
     fleet::{
-        Act,
+        Act, Reply,
         Request::{GrantSecrets, SetPolicy},
     },
 };
@@ -31,7 +31,7 @@ use crate::{
 type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Dispatcher {
-    /// Handles an operation whose response is only a revision.
+    /// Handles an operation that starts no rollout.
     async fn serve(&self, request: Request<Operation>) -> RpcResult<v1::OperateResponse> {
         let is_private = require_private(&request);
         self.handle_for(request.get_ref().call(), request, Operation::service, |incoming| async {
@@ -48,8 +48,9 @@ impl Dispatcher {
             }
             self.check_readable(&incoming.message).await?;
             self.check_signature(&incoming.message).await?;
-            let (revision, _) = self.execute(incoming).await?;
-            Ok(v1::OperateResponse { revision: revision.0 })
+            let (revision, reply) = self.execute(incoming).await?;
+            let run = if let Reply::JobGranted { run } = reply { run } else { String::new() };
+            Ok(v1::OperateResponse { revision: revision.0, run })
         })
         .await
     }

@@ -22,7 +22,7 @@ pub(super) fn started(reply: &Reply, release: Option<Release>) -> Result<v1::Pus
     };
     // A rollout's id is the revision that created it, so all its events follow the previous revision.
     let after = Some(v1::Cursor::end_of(Revision(rollout.saturating_sub(1))));
-    Ok(v1::PushResponse { rollout, joined, release: release.map(Into::into), after, warnings: Vec::new() })
+    Ok(v1::PushResponse { rollout, joined, release: release.map(Into::into), after, ..Default::default() })
 }
 
 impl Dispatcher {

@@ -173,6 +173,7 @@ mod tests {
                 backs_up: false,
                 notifies: false,
                 beside_fallback: false,
+                declines_jobs: false,
             };
             let act = Act::Enrol(Enrolment {
                 host: format!("h{number}").parse().unwrap(),

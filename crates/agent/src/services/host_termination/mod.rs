@@ -177,12 +177,13 @@ impl NoticeWatcher {
         let drainables = self.drainables();
         let left = drainables.iter().map(|drainable| {
             let here = known.services.get(&drainable.service);
-            // Termination would interrupt the migration and leave its result unknown.
+            // Termination would interrupt a migration or job, and leave its result unknown.
             let migrates = here.is_some_and(|here| here.migrate.is_some());
+            let runs_job = known.jobs.values().flat_map(|jobs| &jobs.runs).any(|run| run.started);
             let left = drainable.drain(is_asked && here.is_some());
             async move {
                 match left.await {
-                    Remaining::Nothing if migrates => Remaining::Wait,
+                    Remaining::Nothing if migrates || runs_job => Remaining::Wait,
                     left => left,
                 }
             }

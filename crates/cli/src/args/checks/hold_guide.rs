@@ -119,6 +119,7 @@ fn database_holds() -> Vec<Why> {
         way_back: Some(WayBack::Restore(Restore::default())),
         ..Recovery::default()
     };
+    let job = || "cleanup".parse().expect("a name");
     let blocked = |obstacle| Why::Blocked { obstacle };
     vec![
         blocked(Obstacle::OldRelease { host: host(), service: service(), release: release() }),
@@ -130,6 +131,9 @@ fn database_holds() -> Vec<Why> {
         blocked(Obstacle::ContractDue { service: service(), release: release(), generation: 7 }),
         blocked(Obstacle::NoBackupHost { service: service() }),
         blocked(Obstacle::OtherService { service: service() }),
+        blocked(Obstacle::JobRunning { service: service(), job: job(), host: host(), run: "RUN".into() }),
+        blocked(Obstacle::JobHostSilent { service: service(), job: job(), host: host() }),
+        blocked(Obstacle::JobsUnreported { service: service(), host: host() }),
         Why::RunningTask { host: host(), task: Task::BackupForMigrate },
         Why::RunningTask { host: host(), task: Task::Contract },
         Why::ContractFailed { release: release(), reason: "failed: REASON".into() },

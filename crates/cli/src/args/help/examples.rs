@@ -31,6 +31,7 @@ logs web --follow
 logs web --since 10m --grep timeout
 run web -- bin/rails console
 run web --detach -- bin/backfill
+run --job cleanup
 runs list web
 runs logs h1.5f0c2a91d3e7 web --follow
 runs stop h1.5f0c2a91d3e7 web

@@ -14,8 +14,6 @@ use super::{
 };
 
 pub(super) const WEB: &str = "web";
-/// Volumes in these folders hold no data.
-const TEMPORARY_FOLDERS: [&str; 7] = ["/tmp", "/var/tmp", "/run", "/var/run", "/dev", "/sys", "/proc"];
 
 /// The form in which a project is pushed.
 #[derive(Debug, Default)]
@@ -238,7 +236,7 @@ impl Project {
             && !volume.contains("..");
         let is_listed =
             self.persistent.iter().any(|known| path.ancestors().any(|outer| outer.ends_with(known)));
-        if !is_plain || is_listed || TEMPORARY_FOLDERS.iter().any(|folder| path.starts_with(folder)) {
+        if !is_plain || is_listed || manifest::is_temporary_volume(path) {
             return;
         }
         let is_inside =

@@ -195,6 +195,7 @@ fn the_schema_has_exactly_the_keys_that_are_valid() {
     for (table, described) in [
         ("", &schema),
         ("[service.a]", service),
+        ("[job.a]", &schema["properties"]["job"]["additionalProperties"]),
         ("[service.a.probe]\nkind = 'tcp'", &service["properties"]["probe"]),
         ("[service.a.limits]", &service["properties"]["limits"]),
     ] {

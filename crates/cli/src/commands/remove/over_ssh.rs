@@ -36,6 +36,7 @@ pub(super) struct ManagedHosts {
     /// The services that have a site, with their domains.
     sites: BTreeSet<(ServiceName, String)>,
     reloads_caddy: bool,
+    hosts_losing_caddy: Vec<HostId>,
 }
 
 impl ManagedHosts {
@@ -58,10 +59,17 @@ impl ManagedHosts {
                 reload::warn(&session, host);
             }
         }
+        let is_lost =
+            |service: &ServiceName| plan.has_service(service.as_str()) && plan.leaves_fleet(service);
+        let hosts_losing_caddy = hosts
+            .iter()
+            .filter(|host| host.facts.caddy.is_uninstalled_with(is_lost))
+            .map(Host::name)
+            .collect();
         hosts.retain(|host| plan.has_host(host.name().as_str()));
         let edits = collect_all(hosts.into_iter().map(|host| without_services(host, plan)))?;
         edits::check(&session, &edits)?;
-        Ok(Some(Self { session, edits, sites, reloads_caddy }))
+        Ok(Some(Self { session, edits, sites, reloads_caddy, hosts_losing_caddy }))
     }
 
     pub(super) fn effects(&self, plan: &Plan<'_>) -> Vec<String> {
@@ -71,6 +79,11 @@ impl ManagedHosts {
             .collect();
         if self.reloads_caddy {
             effects.push("Caddy reloads, which closes the WebSockets of all its sites".to_owned());
+        }
+        for host in &self.hosts_losing_caddy {
+            effects.push(format!(
+                "{host}: Caddy has no other site, so it is uninstalled, with its certificates"
+            ));
         }
         for edit in &self.edits {
             let name = edit.host.name();

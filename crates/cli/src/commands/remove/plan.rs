@@ -9,6 +9,7 @@ use api::{
 use model::{
     Role, ServiceName,
     fleet::{LEVEL_5, Rejection},
+    orphan_notice,
 };
 use provision::join;
 
@@ -92,8 +93,10 @@ impl<'a> Plan<'a> {
 
     /// Whether a selected host reports leftovers of the service.
     pub(super) fn has_notice(&self, status: &StatusResponse, service: &ServiceName) -> bool {
-        let command = format!(" remove {service} --host ");
-        let notices = status.notices.iter().filter(|notice| notice.text.contains(&command));
+        let notices = status
+            .notices
+            .iter()
+            .filter(|notice| orphan_notice::service(&notice.text) == Some(service.as_str()));
         notices.flat_map(|notice| &notice.hosts).any(|host| self.has_host(host))
     }
 
@@ -191,7 +194,13 @@ impl<'a> Plan<'a> {
                 Rejection::RemovalBeforeContract { service: name.clone() }.to_string(),
                 format!("keep {name} on a host until that has run; see `deployinator schema show {name}`"),
             ),
-            (None, None) => return Ok(()),
+            (None, None) => match service.job_locks().find(|(_, lock)| self.has_host(&lock.host)) {
+                Some((job, lock)) => (
+                    format!("{name} cannot be removed while its job {job} runs on {}", lock.host),
+                    format!("wait until {}", service.job_ends_when(job, lock)),
+                ),
+                None => return Ok(()),
+            },
         };
         Err(Failure::new(Exit::Rejected, text, Some(&next)))
     }

@@ -117,6 +117,7 @@ pub(crate) fn exit_code(status: &RunStatus) -> Result<u8, Failure> {
     let check = "check what it has done before you run it again";
     match status.exit_code {
         _ if status.running => failure(Exit::GaveUp, "is still running", "add --follow to wait for it"),
+        _ if status.timed_out => failure(Exit::Failed, "exceeded the timeout of its job", check),
         _ if status.stopped => failure(Exit::Interrupted, "was stopped", check),
         Some(code) => Ok(u8::try_from(code).unwrap_or(u8::MAX)),
         None => failure(

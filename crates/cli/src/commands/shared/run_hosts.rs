@@ -96,3 +96,14 @@ pub(crate) fn failure(error: ClientError) -> Failure {
         _ => error.into(),
     }
 }
+
+pub(crate) fn host_of(run: &str) -> Result<&str, Failure> {
+    let invalid = || {
+        Failure::new(
+            Exit::Usage,
+            format!("{run:?} is not a run's id"),
+            Some("`deployinator runs list` shows the ids"),
+        )
+    };
+    run.rsplit_once('.').map(|(host, _)| host).ok_or_else(invalid)
+}

@@ -13,7 +13,7 @@ use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_pha
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without `--timeout`, how long to wait while the fleet is unavailable.
-pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.
 const STATUS_HINT: &str = "see what is blocking it: `deployinator status`";
 
@@ -73,6 +73,26 @@ impl Goal {
         };
         Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
     }
+}
+
+/// The jobs that may still use the database of a stopped service.
+pub(crate) fn pending_jobs(service: &ServiceStatus) -> impl Iterator<Item = Pending> {
+    let running = service.job_locks().map(|(job, lock)| {
+        (
+            &lock.host,
+            format!(
+                "the job {job} is still {}; wait until {}",
+                lock.activity(),
+                service.job_ends_when(job, lock)
+            ),
+        )
+    });
+    let unreported = service.unreported_job_hosts.iter();
+    running
+        .chain(
+            unreported.map(|host| (host, "a job from before the recovery may still be running".to_owned())),
+        )
+        .map(|(host, why)| Pending { host: host.clone(), service: service.service.clone(), why })
 }
 
 pub(crate) fn migrates(service: &ServiceStatus, host: &str) -> bool {
@@ -159,7 +179,7 @@ async fn poll(
     }
 }
 
-pub(super) fn is_transient(error: &ClientError) -> bool {
+pub(crate) fn is_transient(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }
@@ -236,7 +256,14 @@ fn pending(status: &StatusResponse, name: &ServiceName, goal: Goal) -> Result<Ve
         None if goal == Goal::In && hosts.is_empty() => {
             "all of its hosts are drained, excluded or removed".to_owned()
         }
-        _ => return Ok(hosts.into_iter().filter_map(|host| goal.pending(service, host)).collect()),
+        _ => {
+            let jobs = pending_jobs(service).filter(|_| goal == Goal::Out);
+            return Ok(hosts
+                .into_iter()
+                .filter_map(|host| goal.pending(service, host))
+                .chain(jobs)
+                .collect());
+        }
     };
     Err(Failure::new(
         Exit::Failed,

@@ -30,6 +30,12 @@ pub(crate) enum Exception {
     UrgentSoak,
     UrgentOrder,
     BothFailed,
+    BrokenJobLock,
+    BrokenMigrationLock,
+    ClockBehind,
+    ClocksAhead,
+    NoJobHost,
+    UnfitJobRelease,
 }
 
 words! {
@@ -60,6 +66,12 @@ words! {
     Exception::UrgentSoak => "P4: no soak in an urgent rollback",
     Exception::UrgentOrder => "joint: urgent rollback",
     Exception::BothFailed => "P6: both releases of a rollback failed",
+    Exception::BrokenJobLock => "P24: broken job lock",
+    Exception::BrokenMigrationLock => "P24: broken migration lock",
+    Exception::ClockBehind => "P24: a clock was behind",
+    Exception::ClocksAhead => "P24: most clocks were ahead",
+    Exception::NoJobHost => "P24: no host for a job",
+    Exception::UnfitJobRelease => "P24: unfit or quarantined release",
 }
 
 impl Coverage {

@@ -48,6 +48,8 @@ pub(crate) enum Group {
     Gate,
     /// The events of `--advice`.
     Advice,
+    /// The events of `--cron`.
+    Job,
     /// Events of `--gates` that a short run, or one of the two worlds, may lack.
     Rare,
     /// Cases that an invariant accepts by exception. They are counted, but need not occur.
@@ -76,6 +78,7 @@ impl Group {
             Self::System => "system",
             Self::Gate => "gate",
             Self::Advice => "advice",
+            Self::Job => "job",
             Self::Rare => "gate (rare)",
             Self::Exception => "exception",
         }
@@ -90,6 +93,7 @@ words! {
     Act::Silent { .. } => "silent",
     Act::Report { .. } => "report",
     Act::Plan { .. } => "plan",
+    Act::Job { .. } => "job",
     Act::Ask { .. } => "ask",
     Act::DrainHost { .. } => "drain host",
     Act::ParkHost { .. } => "park host",
@@ -134,6 +138,7 @@ words! {
     Request::RetryMigration { .. } => "retry migration",
     Request::ChangeSecrets(_) => "change secrets",
     Request::Remove(_) => "remove",
+    Request::RunJob { .. } => "job",
     Request::GrantSecrets(_) => "grant secrets",
     Request::Stop => "stop",
     Request::Start => "start",
@@ -159,6 +164,7 @@ words! {
     Report::Availability { .. } => "availability",
     Report::HandedOff { .. } => "handed off",
     Report::Removal { .. } => "removal",
+    Report::Job(_) => "job",
     Report::Secrets(_) => "secrets",
     Report::Overlap(_) => "overlap",
     Report::MigrationStarted { .. } => "migration started",
@@ -306,6 +312,8 @@ words! {
     Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => "contract_pending",
     Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } => "no_backup_host",
     Why::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
+    Why::Blocked { obstacle: Obstacle::JobRunning { .. } } => "job_running",
+    Why::Blocked { obstacle: Obstacle::JobHostSilent { .. } | Obstacle::JobsUnreported { .. } } => "job_host_silent",
     Why::ContractFailed { .. } => "contract_failed",
     Why::RunningTask { .. } => "migrating: backup or contract",
     Why::NoWayBack { .. } => "halted: no way back",

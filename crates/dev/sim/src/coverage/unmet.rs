@@ -27,6 +27,12 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "contract_pending: not scheduled", NO_ADVICE),
     (Group::Item, "urgent rollback", "it is played with --fast"),
     (Group::Item, "incident", NO_ADVICE),
+    (Group::Command, "job", NO_JOBS),
+    (Group::Request, "job", NO_JOBS),
+    (Group::Report, "job", NO_JOBS),
+    (Group::Item, "job", NO_JOBS),
+    (Group::Hold, "job_running", NO_JOBS),
+    (Group::Hold, "job_host_silent", NO_JOBS),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_GATES),
     (Group::Command, "lift ban", NO_GATES),
@@ -61,6 +67,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
 const NO_SYSTEMS: &str = "system releases are played with --systems";
 const NO_GATES: &str = "gates are played with --gates";
 const NO_ADVICE: &str = "recoveries are played with --advice";
+const NO_JOBS: &str = "jobs are played with --cron";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
 /// Why what the planner chooses is not refused for this.

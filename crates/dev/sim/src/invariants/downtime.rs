@@ -57,6 +57,11 @@ impl Downtime {
         self.asked.contains_key(&id)
     }
 
+    /// Whether the migration with this lock has a downtime.
+    pub(super) fn is_for(&self, fence: Fence) -> bool {
+        self.down.values().any(|down| down.fence == fence)
+    }
+
     /// A retry repeats a failed push with its options.
     pub(crate) fn inherit_on_retry(&mut self, applied: &Applied<'_>) {
         let Some(Request::RetryMigration { release }) = applied.request() else { return };

@@ -26,6 +26,7 @@ mod p14_floor;
 pub(crate) mod p21_safe_advice;
 pub(crate) mod p22_no_dead_end;
 mod p23_secrets;
+pub(crate) mod p24_jobs;
 mod recorded;
 pub(crate) mod rollbacks;
 mod soaks;
@@ -39,7 +40,7 @@ use model::{
 use crate::{
     HostNo, Scenario, ServiceNo,
     coverage::Exception,
-    world::{Leader, Spot, World},
+    world::{Leader, Spot, World, jobs::JobProcess},
 };
 
 /// What an invariant says: nothing, or which promise was broken and how.
@@ -125,6 +126,7 @@ pub(crate) struct Invariants {
     waits: p10_reasons::Waits,
     acknowledged: p11_acknowledged::Acknowledged,
     secrets: p23_secrets::Secrets,
+    jobs: p24_jobs::Jobs,
     soaks: soaks::Soaks,
     pub(crate) users: users::Users,
 }
@@ -145,6 +147,7 @@ impl Invariants {
             waits: p10_reasons::Waits::default(),
             acknowledged: p11_acknowledged::Acknowledged::default(),
             secrets: p23_secrets::Secrets::default(),
+            jobs: p24_jobs::Jobs::default(),
             soaks: soaks::Soaks::default(),
             users: users::Users::default(),
         }
@@ -164,6 +167,7 @@ impl Invariants {
         self.waits.applied(world, applied)?;
         self.acknowledged.applied(applied)?;
         self.intent.applied(applied)?;
+        self.jobs.applied(world, applied)?;
         recorded::applied(applied)?;
         rollbacks::applied(applied, |rollback| {
             world.excuses(Exception::RestoredRollback, applied.outdates(world, rollback))
@@ -235,6 +239,11 @@ impl Invariants {
         self.backups.starts(world, spot, release, task)?;
         self.floor.task_starts(release, fence, task);
         self.downtime.task_starts(fence);
+        for job in
+            world.running_jobs().filter(|job| world.scenario.sharing(spot.service).contains(&job.service))
+        {
+            self.jobs.runs(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
+        }
         let mut processes = world.scenario.sharing(spot.service).flat_map(|service| world.processes(service));
         processes.try_for_each(|(spot, release)| self.spawns(world, spot, release))
     }
@@ -246,6 +255,13 @@ impl Invariants {
             Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(spot, release),
             Task::Contract => (),
         }
+    }
+
+    /// A job's process is about to start.
+    pub(crate) fn job_starts(&self, world: &World, process: &JobProcess) -> Verdict {
+        p23_secrets::has_them(world, process.host, process.service, &process.run.release)?;
+        self.jobs.starts(world, process)?;
+        self.jobs.runs(world, (&self.floor, &self.downtime), process, None)
     }
 
     /// A change has ended on a host, which has just written it down.
@@ -261,6 +277,7 @@ impl Invariants {
 
     /// A leader has planned.
     pub(crate) fn planned(&mut self, world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
+        p24_jobs::planned(leader, fleet)?;
         p10_reasons::planned(world, leader, fleet)
     }
 

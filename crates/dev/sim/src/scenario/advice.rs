@@ -71,6 +71,7 @@ impl Scenario {
             database: Some(Database { backup_hosts, failing: *chance.pick(&[0, 0, 200]) }),
             has_gates: false,
             has_advice: true,
+            has_jobs: false,
         };
         // The other scenarios cover frequent snapshots, which are slow.
         scenario.noise.snapshot += 100;

@@ -21,7 +21,7 @@ pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
     }
 }
 
-fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
+pub(super) fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
     let service = |name: &&str| ServiceDefinition {
         name: name.parse().expect("a valid name"),
         line: 1,
@@ -33,5 +33,6 @@ fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
         tasks: Keys::new(),
         services: names.iter().map(service).collect(),
         fallback: None,
+        jobs: Vec::new(),
     })
 }

@@ -50,6 +50,7 @@ impl Scenario {
             database: None,
             has_gates: false,
             has_advice: false,
+            has_jobs: false,
         };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
@@ -102,6 +103,7 @@ impl Scenario {
             database: None,
             has_gates: false,
             has_advice: false,
+            has_jobs: false,
         }
     }
 }

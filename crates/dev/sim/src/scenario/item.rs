@@ -89,6 +89,8 @@ pub(crate) enum Item {
     Gates { action: Action, seed: u64 },
     /// An event of `--advice`.
     Incident(super::Incident),
+    /// An event of `--cron`.
+    Job(super::JobEvent),
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -295,6 +297,7 @@ words! {
     Item::Remove { .. } => "remove a host",
     Item::Gates { .. } => "gates",
     Item::Incident(_) => "incident",
+    Item::Job(_) => "job",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

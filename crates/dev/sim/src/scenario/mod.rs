@@ -10,6 +10,7 @@ mod draw;
 mod fast;
 mod gates;
 mod item;
+mod jobs;
 mod secrets;
 
 use std::{ops::Range, time::Duration};
@@ -19,6 +20,7 @@ use model::{Policy, Release, Schema};
 pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
 pub(crate) use self::item::{AMID, BLOWS, Blow, ITEMS, Item, Length, Work, blow_word, item_word};
+pub(crate) use self::jobs::JobEvent;
 use crate::{At, HostNo, ServiceNo};
 
 /// One run.
@@ -40,6 +42,8 @@ pub(crate) struct Scenario {
     pub(crate) has_gates: bool,
     /// Whether it is played with `--advice`.
     pub(crate) has_advice: bool,
+    /// Whether it is played with `--cron`.
+    pub(crate) has_jobs: bool,
 }
 
 /// A service.

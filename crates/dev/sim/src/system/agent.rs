@@ -109,6 +109,7 @@ impl World {
             channel: None,
             notifies: false,
             beside_fallback: false,
+            declines_jobs: false,
             backs_up: false,
         };
         let enrolment = Enrolment {

@@ -8,7 +8,7 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{From, Happening, Keeper, SPOTS, World};
+use super::{From, Happening, Keeper, SPOTS, World, jobs::JobAgent};
 use crate::{At, HostNo, clock::Clock};
 
 /// Between two words of a host to the leader, in milliseconds.
@@ -94,6 +94,7 @@ pub(crate) struct Agent {
     sequence: u64,
     /// What it was told last is of this revision.
     pub(crate) view: Option<Revision>,
+    pub(super) jobs: JobAgent,
 }
 
 /// A host machine.
@@ -177,6 +178,7 @@ impl World {
             enrolling: false,
             sequence: 0,
             view: None,
+            jobs: JobAgent::default(),
         });
         let run = here.runs;
         self.told(|| format!("the agent of h{host} starts (run {run})"));
@@ -218,6 +220,7 @@ impl World {
                     channel: None,
                     notifies: false,
                     beside_fallback: spec.beside_fallback,
+                    declines_jobs: self.jobs.opted_out.contains(&(host, service)),
                     backs_up: self.scenario.backs_up(host, service),
                 };
                 (name.clone(), declaration)
@@ -271,6 +274,9 @@ impl World {
         if self.hosts[host].agent.is_none() {
             return;
         }
+        if matches!(of, From::Job) && !self.is_awake(host) {
+            return self.later(500, Happening::Answered { letter, run });
+        }
         self.letters[letter].done = true;
         let Some(reply) = self.letters[letter].reply.clone() else { return };
         match of {
@@ -292,6 +298,7 @@ impl World {
                 agent.enrolled_in = self.letters[letter].revision;
                 self.later(1, Happening::Learn { host });
             }
+            From::Job => self.on_job_reply(host, letter, &reply),
             From::Person { .. } | From::Nobody => (),
         }
     }
@@ -316,13 +323,14 @@ impl World {
         let fleet = old.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
         let mine = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
-        // Below level 5, the fleet has dropped `beside_fallback`.
-        let recorded =
+        // Below level 5, the fleet has dropped `beside_fallback` and `jobs = false`.
+        let mut recorded =
             fleet.hosts.get(&self.hosts[host].name).into_iter().flat_map(|record| &record.services);
-        let mut dropped = recorded.filter(|(_, here)| !here.declaration.beside_fallback);
-        let is_fallback_unknown = assignment.level >= model::fleet::LEVEL_5
-            && dropped.any(|(name, _)| {
-                self.scenario.services.iter().any(|it| it.beside_fallback && it.name == name.as_str())
+        let is_key_unknown = assignment.level >= model::fleet::LEVEL_5
+            && recorded.any(|(name, here)| {
+                let Some(service) = self.service_number(name) else { return false };
+                (self.scenario.service(service).beside_fallback && !here.declaration.beside_fallback)
+                    || (self.jobs.opted_out.contains(&(host, service)) && !here.declaration.declines_jobs)
             });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -336,7 +344,7 @@ impl World {
         let again = !agent.enrolling
             && (assignment.needs_enrolment(&proposer, agent.enrolled_in)
                 || is_hook_unknown
-                || is_fallback_unknown);
+                || is_key_unknown);
         if assignment.enrolled && mine && again {
             self.enrol(host);
         }
@@ -349,6 +357,7 @@ impl World {
             }
             return;
         }
+        agent.jobs.assigned.clone_from(&assignment.jobs);
         self.assign(host, assignment);
     }
 
@@ -395,6 +404,7 @@ impl World {
             return;
         }
         self.later(SIGHTING, Happening::Sight { host, run });
+        self.tick_jobs(host);
         let enrolled = self.hosts[host].agent.as_ref().is_some_and(|agent| agent.enrolled);
         let Some(leader) = self.leader() else { return };
         if enrolled

@@ -145,7 +145,7 @@ impl World {
     }
 }
 
-/// Waiting for another service must end by itself, so that services that wait for each other are found.
+/// Waiting for another service or a job must end by itself, so that services that wait for each other are found.
 fn needs_operator(why: &Why) -> bool {
-    matches!(why, Why::Blocked { obstacle } | Why::Misfit { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. }))
+    matches!(why, Why::Blocked { obstacle } | Why::Misfit { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. } | Obstacle::JobRunning { .. }))
 }

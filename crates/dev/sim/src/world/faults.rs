@@ -81,6 +81,7 @@ impl World {
             Item::Resolve { service, verdict } => self.resolve(service, verdict),
             Item::Unquarantine { service } => self.unquarantine(service),
             Item::Incident(incident) => self.incident(incident),
+            Item::Job(event) => self.on_job_event(event),
             Item::Gates { action, seed } => self.act_on_gates(action, seed),
             other => self.goes_wrong(&other),
         }
@@ -252,6 +253,7 @@ impl World {
             return;
         }
         self.hosts[host].power = false;
+        self.kill_jobs(host);
         self.services_fail(host);
         for spot in self.spots(host) {
             let keeper = self.keeper_mut(spot);

@@ -93,6 +93,7 @@ pub(crate) struct Letter {
 pub(crate) enum From {
     Machine { service: ServiceNo, id: ReportId },
     Enrolment,
+    Job,
     Person { push: Option<usize> },
     Nobody,
 }

@@ -41,7 +41,7 @@ pub(crate) struct Leader {
     pub(crate) reign: u64,
     pub(crate) sightings: Sightings,
     /// What it knows, when it no longer leads.
-    frozen: Option<Arc<Fleet>>,
+    pub(super) frozen: Option<Arc<Fleet>>,
     todo: VecDeque<Act>,
     planned: bool,
     /// It delays a refused plan. Partners plan from one state, so the plan of one can invalidate that of another.
@@ -95,6 +95,7 @@ impl World {
         self.coverage.entry(&before, &after, &command.act, &reply);
         let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
         self.record_secrets(&applied);
+        self.record_job_entry(&applied);
         self.watch(|invariants, world| invariants.applied(world, &applied));
         self.check_gated_entry(&applied);
         self.storage.name_backup(&before, &after);
@@ -201,6 +202,7 @@ impl World {
         let clock = |world: &Self, leader: HostNo| world.hosts[leader].clock.read(at);
         let Some(leader) = self.leader() else { return };
         self.hosts[host].heard = Some(at);
+        self.hear_clock(host);
         let now = clock(self, leader);
         let Some(leader) = self.leaders.last_mut() else { return };
         let quiet =
@@ -350,6 +352,9 @@ impl World {
     /// A proposal is at the leader: it is committed, and the answer goes back, if it can.
     pub(super) fn arrives(&mut self, letter: usize, from: HostNo) {
         let Some(leader) = self.working_leader() else { return };
+        if letter < self.jobs.first_letter {
+            return;
+        }
         let mut command = self.letters[letter].command.clone();
         if let Some(leader) = self.leaders.last() {
             leader.successors.add_to(&mut command.act);

@@ -8,6 +8,7 @@ mod effects;
 mod faults;
 mod gates;
 mod happening;
+pub(crate) mod jobs;
 mod keeper;
 mod leading;
 mod machines;
@@ -116,6 +117,7 @@ pub(crate) struct World {
     pub(crate) storage: advice::Storage,
     pub(crate) on_call: advice::OnCall,
     pub(crate) secrets: secrets::Truth,
+    pub(crate) jobs: jobs::Jobs,
     /// Releases of which a process was killed, or made to fail, from outside.
     pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
     /// Items that wait for a host to come to its work, and until when.
@@ -142,7 +144,13 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
     let mut world = World::new(scenario.clone(), tell);
     let events = world.play();
-    let met = if scenario.has_advice { world.on_call.coverage } else { world.coverage };
+    let met = if scenario.has_advice {
+        world.on_call.coverage
+    } else if scenario.has_jobs {
+        world.jobs.coverage
+    } else {
+        world.coverage
+    };
     let mut coverage = world.gates.map_or(met, |gates| gates.coverage);
     coverage.add(world.exceptions.get_mut());
     Ended {
@@ -188,6 +196,7 @@ impl World {
             storage: advice::Storage::default(),
             on_call: advice::OnCall::default(),
             secrets: secrets::Truth::default(),
+            jobs: jobs::Jobs::default(),
             armed: Vec::new(),
             settling: false,
             settles_until: 0,

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Happening, Spot, World};
-use crate::{At, HostNo, ServiceNo};
+use crate::{At, HostNo, ServiceNo, invariants::p24_jobs};
 
 /// Longest time until everything has settled, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
@@ -22,7 +22,7 @@ impl World {
 
     /// The operator looks at what waits, and does what would end it.
     pub(super) fn tidy(&mut self) {
-        if self.is_settled() {
+        if self.is_settled() && p24_jobs::overdue(self).is_none() {
             self.over = true;
             return self.watch(|invariants, world| invariants.settled(world));
         }
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
             self.fleet
                 .services
@@ -234,6 +234,9 @@ impl World {
         });
         let mut text =
             format!("it has not settled; holds: {}", holds.unwrap_or_else(|| "nobody leads".into()));
+        if let Some(job) = p24_jobs::overdue(self) {
+            text.push_str(&format!("; the job {job} has not run"));
+        }
         for (name, service) in &self.fleet.services {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 text.push_str(&format!("\n{name} {}: {:?} {:?}", rollout.id, rollout.phase, rollout.parts));

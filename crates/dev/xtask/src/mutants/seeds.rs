@@ -20,13 +20,14 @@ struct Broken {
 }
 
 pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
-    let Mutant { name, seed, basic, systems, gates, advice, fast, .. } = mutant;
+    let Mutant { name, seed, basic, systems, gates, advice, fast, cron, .. } = mutant;
     let flags = [
         (basic, " --basic"),
         (systems, " --systems"),
         (gates, " --gates"),
         (advice, " --advice"),
         (fast, " --fast"),
+        (cron, " --cron"),
     ];
     let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();

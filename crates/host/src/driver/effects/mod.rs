@@ -1,10 +1,10 @@
 //! Performs one effect and returns the resulting event. The host machine makes all decisions except one: whether a
 //! start can reuse the result of [`PreVerification`](super::PreVerification).
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use model::{
-    Fence, Release,
+    Fence, Release, ReleaseId,
     host::{Denied, Effect, Event, ObservedFault, ProbeError, Ticket},
 };
 use ports::{
@@ -49,11 +49,10 @@ impl World {
                 Event::StagedRead { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Stage { ticket, release, preflight } => {
-                // Check the balancer now, so that no host is changed unless every host can be drained and readmitted (P9).
-                let usable = if preflight { self.check_balancer().await } else { Ok(()) };
-                let result = match usable {
-                    Ok(()) => self.stage(&release).await,
-                    unusable => unusable,
+                let result = if preflight {
+                    self.stage_with_preflight(&release).await
+                } else {
+                    self.stage(&release).await
                 };
                 Event::StageEnded { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
@@ -64,9 +63,10 @@ impl World {
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::PrestartCheck { ticket, releases, first, .. } => {
-                let unshared = self.assets_obstacles(&releases).await;
+                let mut obstacles = self.assets_obstacles(&releases).await;
+                obstacles.extend(self.balancer_obstacles(&releases).await);
                 let mut outlook = self.look_ahead(releases, first).await;
-                outlook.releases = unshared.into_iter().chain(outlook.releases).collect();
+                outlook.releases = obstacles.into_iter().chain(outlook.releases).collect();
                 Event::PrestartChecked { ticket, outlook }
             }
             Effect::Leave { ticket, next } => {
@@ -115,10 +115,39 @@ impl World {
     async fn check_balancer(&self) -> Result<(), Fault> {
         let Some((balancer, target)) = &self.balancer else { return Ok(()) };
         let checked = with_timeout(timeout_of(&**balancer), "check the target", balancer.check(target)).await;
+        self.site.is_balancer_usable.store(checked.is_ok(), Ordering::Relaxed);
         checked.map_err(|fault| Fault {
             attempted: format!("the balancer cannot be used: {}", fault.attempted),
             ..fault
         })
+    }
+
+    /// Checks the balancer too, so that no host is changed unless every host can be drained and readmitted (P9).
+    async fn stage_with_preflight(&self, release: &Release) -> Result<(), Fault> {
+        if release.is_uploaded() {
+            // Until it is staged, an upload is lost when the agent restarts or its offer expires (P11).
+            self.stage(release).await?;
+            return self.check_balancer().await;
+        }
+        self.check_balancer().await?;
+        self.stage(release).await
+    }
+
+    /// Keeps a restarted agent from reporting an upload as staged that was still waiting for the balancer.
+    async fn balancer_obstacles(&self, releases: &[Release]) -> Vec<(ReleaseId, String)> {
+        let assignment = self.site.assignments.borrow().clone();
+        let assigned = self.definitions.service.as_ref().and_then(|name| assignment.services.get(name));
+        let is_waiting = |release: &&Release| {
+            release.is_uploaded()
+                && !assignment.completed.contains(&release.id)
+                && assigned.is_some_and(|it| it.stage.contains(release) && !it.staged.contains(&release.id))
+        };
+        let waiting: Vec<&Release> = releases.iter().filter(is_waiting).collect();
+        if waiting.is_empty() || self.site.is_balancer_usable.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let Err(fault) = self.check_balancer().await else { return Vec::new() };
+        waiting.iter().map(|release| (release.id.clone(), Chain(&fault).to_string())).collect()
     }
 
     /// Stages a release and publishes its progress.

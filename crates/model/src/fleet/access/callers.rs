@@ -55,6 +55,7 @@ impl Fleet {
             | Act::Report { report: Report::HandedOff { .. }, .. }
             | Act::Silent { .. }
             | Act::Plan { .. }
+            | Act::Job { .. }
             | Act::ParkHost { .. }
             | Act::Outbox(_)
             | Act::Key(_)

@@ -62,6 +62,7 @@ impl Fleet {
         Assignment {
             summaries: record.services.keys().filter(|_| self.level >= LEVEL_5).filter_map(summary).collect(),
             removals: self.assigned_removals(host),
+            jobs: self.assigned_jobs(host),
             secrets: secrets.collect(),
             floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
@@ -121,6 +122,7 @@ impl Fleet {
             })
             .flat_map(|(now, then)| [&now.migration_lock, &then.migration_lock]);
         hosts.extend(locks.flatten().map(|lock| &lock.host));
+        hosts.extend(self.job_hosts_changed_since(before));
         hosts
     }
 

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
-    fleet::{AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary, Task},
+    fleet::{
+        AssignedJobs, AssignedRemoval, Availability, Operator, Order, Overlap, PhaseKind, Summary, Task,
+    },
     secrets,
     signature::Signature,
     system::SystemAssignment,
@@ -56,6 +58,8 @@ pub struct Assignment {
     /// The removed services that the host is to delete.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<ServiceName, AssignedRemoval>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs: BTreeMap<ServiceName, AssignedJobs>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }

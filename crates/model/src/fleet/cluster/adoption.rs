@@ -60,11 +60,11 @@ impl Fleet {
             return;
         }
         for (name, held) in holdings {
-            if let Ok(mut context) = self.context(name, writer)
-                && context.service.rollouts.is_empty()
-            {
+            let Ok(mut context) = self.context(name, writer) else { continue };
+            if context.service.rollouts.is_empty() {
                 context.adopt_holdings(host, held);
             }
+            context.ask_for_running_jobs(host);
         }
     }
 

@@ -8,7 +8,7 @@ use crate::{
     HostId,
     definition::NewKey,
     fleet::{
-        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Refusal, Rejection, Reply, Report,
+        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Lock, Refusal, Rejection, Reply, Report,
         Request, access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
         supported_level,
     },
@@ -26,7 +26,7 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
 /// push waits for a change of secrets, a rollback can apply staged secrets or be urgent, `after_canary`,
-/// `beside_fallback`, first policies, adoption, application names, and the changes that name this constant.
+/// `beside_fallback`, first policies, adoption, application names, jobs, and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -106,6 +106,12 @@ impl Act {
                 ..
             } if !crate::is_default(&policy.after_canary) => Some(("policies with after_canary", LEVEL_5)),
             Self::Ask { request: Request::SetFirstPolicy { .. }, .. } => Some(("first policies", LEVEL_5)),
+            Self::Job { .. }
+            | Self::Ask {
+                request: Request::RunJob { .. } | Request::BreakGrant { lock: Lock::Job(_), .. },
+                ..
+            }
+            | Self::Report { report: Report::Job(_), .. } => Some(("jobs", LEVEL_5)),
             Self::Ask { request: Request::Remove(_), .. }
             | Self::Report { report: Report::Removal { .. }, .. } => Some(("removals of services", LEVEL_5)),
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),

@@ -99,7 +99,8 @@ impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
         // The lost part of the log may have added the service again, and it may have new data.
-        self.service.removals.clear();
+        // Finished removals delete nothing more, and record which data is left.
+        self.service.removals.retain(|_, removal| removal.is_done());
         self.mark_hosts_unknown();
         let granted = self
             .service
@@ -107,6 +108,7 @@ impl ServiceContext<'_> {
             .filter(|active| active.parts.values().any(|part| part.state == PartState::Changing));
         self.on_host_begun(granted.map(|active| active.id));
         self.assume_lock_used();
+        self.reset_jobs_after_recovery();
         for release in self.migrating_releases() {
             self.mark_release_migrations_unknown(&release, from);
         }

@@ -41,7 +41,10 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(self.revision, self.incarnation, WallTime(0));
         for (name, adopted) in &replaced.services {
-            self.services.entry(name.clone()).or_default().mixed |= adopted.mixed;
+            let restored = self.services.entry(name.clone()).or_default();
+            restored.mixed |= adopted.mixed;
+            // A removal ends the adoption, so `catch_up_to` does not see it.
+            restored.keep_removals(adopted);
             let Some(adoption) = &adopted.adoption else { continue };
             let Ok(mut context) = self.context(name, &mut writer) else { continue };
             let is_newer = adoption.checkpoint.position() > taken;
@@ -52,12 +55,30 @@ impl Fleet {
             if is_newer || adopted.secrets.current >= context.service.secrets.current {
                 context.keep_secrets(&adopted.secrets);
             }
+            // The backup may be older than the jobs, and than their hosts.
+            context.service.jobs.extend(adopted.jobs.clone());
+            context.reset_jobs_after_recovery();
         }
     }
 
     /// Fails if this cluster is marked for replacement, because anything it accepts would be lost.
     pub(in crate::fleet) fn check_not_replaced(&self) -> Result<(), Refusal> {
         self.gives_way.as_ref().map_or(Ok(()), |to| Err(Refusal::GivesWay { to: to.clone() }))
+    }
+}
+
+impl Service {
+    /// Copies the records of the data that removals in the replaced cluster have left on the hosts.
+    fn keep_removals(&mut self, replaced: &Self) {
+        self.removals.extend(replaced.removals.clone().into_iter().filter(|(_, removal)| removal.is_done()));
+        if replaced.data_owner.is_some() {
+            self.data_owner.clone_from(&replaced.data_owner);
+        }
+        // A service that the backup has deployed comes back with it.
+        if replaced.is_removed && self.completed.is_empty() && self.rollouts.is_empty() {
+            self.is_removed = true;
+            self.stopped.clone_from(&replaced.stopped);
+        }
     }
 }
 
@@ -71,6 +92,7 @@ impl ServiceContext<'_> {
             service.quarantine.remove(&release.id);
             service.retreats.remove(&release.id);
         }
+        service.git_revs.extend(adopted.git_revs.clone());
         service.mixed = adopted.mixed;
         service.is_removed = adopted.is_removed;
         service.stopped.clone_from(&adopted.stopped);

@@ -14,8 +14,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, HostId, Revision, ServiceName,
-    fleet::{Ban, Caller, Enrolment, KeyChange, Operator, OutboxChange, Report, Request, Step},
+    ClusterId, HostId, JobName, Revision, ServiceName,
+    fleet::{Ban, Caller, Enrolment, JobStep, KeyChange, Operator, OutboxChange, Report, Request, Step},
     time::WallTime,
 };
 
@@ -62,6 +62,12 @@ pub enum Act {
         planned_at: Revision,
         /// Applied in order. A refused step does not stop later ones.
         steps: Vec<Step>,
+    },
+    /// A step that the leader chose for a scheduled job.
+    Job {
+        service: ServiceName,
+        job: JobName,
+        step: JobStep,
     },
     /// A request from an operator or CI.
     Ask {

@@ -17,6 +17,8 @@ pub enum Reply {
     Accepted(RolloutId),
     /// This existing rollout already targets the release.
     Joined(RolloutId),
+    /// A job was granted as the run with this id.
+    JobGranted { run: String },
     /// The command was refused, and changed nothing.
     Refused(Refusal),
     /// The result of each step of a plan.

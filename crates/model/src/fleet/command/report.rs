@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Availability, Overlap, PhaseKind, Refusal, Rejection, RemovalState, Reply, context::ServiceContext,
+        Availability, JobReport, Overlap, PhaseKind, Refusal, Rejection, RemovalState, Reply,
+        context::ServiceContext,
     },
     secrets::Held,
     system::SystemReport,
@@ -72,6 +73,8 @@ pub enum Report {
     Secrets(Held),
     /// The result of deleting a removed service.
     Removal { id: Revision, state: RemovalState },
+    /// The start or end of a job.
+    Job(JobReport),
     /// A report of `@system`.
     System(Box<SystemReport>),
     /// `bin/migrate` was started under this grant.
@@ -93,6 +96,7 @@ impl Report {
             Self::Overlap(_) => "on its other port".to_owned(),
             Self::Secrets(_) => "on its secrets".to_owned(),
             Self::Removal { .. } => "on its removal".to_owned(),
+            Self::Job(_) => "on a job".to_owned(),
             Self::System(_) => "on its system".to_owned(),
             Self::Runs { .. } => "on what it runs".to_owned(),
             Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
@@ -153,7 +157,7 @@ impl ServiceContext<'_> {
         host: &HostId,
         report: &Report,
     ) -> Result<Reply, Refusal> {
-        if !matches!(report, Report::Removal { .. }) {
+        if !matches!(report, Report::Removal { .. } | Report::Job(_)) {
             self.host(host)?;
         }
         match report {
@@ -182,6 +186,7 @@ impl ServiceContext<'_> {
             Report::Availability { availability, cause, reason, tail, of } => {
                 self.on_availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
             }
+            Report::Job(report) => self.on_job_report(host, report)?,
             Report::Secrets(held) => self.on_secrets(host, held)?,
             Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
+    Fence, HostId, JobName, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         ChannelReading, Operator, Provenance, PushOptions, Refusal, RemovalRequest, Reply, Revert,
         SecretsChange, SecretsGrant, Verdict, context::ServiceContext, rollout::push::Push,
@@ -141,6 +141,11 @@ pub enum Request {
     GrantSecrets(SecretsGrant),
     /// Delete the service from hosts that no longer declare it.
     Remove(RemovalRequest),
+    /// Start a job now. Without a host, the fleet chooses one.
+    RunJob {
+        job: JobName,
+        host: Option<HostId>,
+    },
 }
 
 impl Request {
@@ -173,6 +178,7 @@ impl Request {
 pub enum Lock {
     SlotOf(HostId),
     Migration,
+    Job(JobName),
 }
 
 impl ServiceContext<'_> {
@@ -239,6 +245,7 @@ impl ServiceContext<'_> {
             Request::ChangeSecrets(change) => self.atomically(|context| context.change_secrets(change, by)),
             Request::GrantSecrets(grant) => self.grant_secrets(grant, by),
             Request::Remove(removal) => self.remove(removal, by),
+            Request::RunJob { job, host } => self.run_job(job, host.as_ref(), by),
             Request::Stop => self.stop(by),
             Request::Start => self.request_start(by),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),

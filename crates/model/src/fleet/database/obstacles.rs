@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Program, Task};
 use crate::{
-    HostId, Release, ReleaseId, ServiceName,
+    HostId, JobName, Release, ReleaseId, ServiceName,
     fleet::{
         Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
         Rejection, Rollout, RolloutKind, RolloutPhase, Service,
@@ -50,6 +50,12 @@ pub enum Obstacle {
     ContractDue { service: ServiceName, release: ReleaseId, generation: u32 },
     #[error("the restored database lacks a migration that {release} needs")]
     Restored { release: ReleaseId },
+    #[error("the job {job} of {service} is running on {host}")]
+    JobRunning { service: ServiceName, job: JobName, host: HostId, run: String },
+    #[error("{host} is unreachable, and holds the lock of the job {job} of {service}")]
+    JobHostSilent { service: ServiceName, job: JobName, host: HostId },
+    #[error("{host} may be running a job of {service} from before the recovery")]
+    JobsUnreported { service: ServiceName, host: HostId },
 }
 
 impl Obstacle {
@@ -63,6 +69,8 @@ impl Obstacle {
             Self::ContractPending { .. } | Self::ContractDue { .. } => "contract_pending",
             Self::NoBackupHost { .. } => "no_backup_host",
             Self::OtherService { .. } => "other_service",
+            Self::JobRunning { .. } => "job_running",
+            Self::JobHostSilent { .. } | Self::JobsUnreported { .. } => "job_host_silent",
         }
     }
 }
@@ -126,7 +134,7 @@ impl<'a> View<'a> {
             Some(target) if target.generation() < floor => {
                 Err(Obstacle::OtherService { service: name.clone() })
             }
-            _ => Ok(()),
+            _ => self.check_no_jobs(named, |run| run.release.generation() < floor),
         }
     }
 
@@ -209,6 +217,7 @@ impl<'a> View<'a> {
         self.check_contracted(target)?;
         for named in companions.iter().filter_map(|it| self.named(&it.service)) {
             self.check_hosts(named, |here, _| here.availability == Availability::Unknown)?;
+            self.check_jobs_ended(named)?;
         }
         if !self.service.will_migrate(target) {
             return Ok(());
@@ -222,7 +231,8 @@ impl<'a> View<'a> {
             return Err(Obstacle::NoBackupHost { service: service.clone() });
         }
         let mut running = self.sharing().filter(|(name, _)| companions.iter().all(|it| it.service != **name));
-        running.try_for_each(|named| self.check_partner(named, target, true))
+        running.try_for_each(|named| self.check_partner(named, target, true))?;
+        self.sharing().try_for_each(|named| self.check_jobs_ended(named))
     }
 
     /// Whether a service can keep running during the migration of `release`.
@@ -272,6 +282,18 @@ impl<'a> View<'a> {
 
     /// Whether `bin/migrate` or `bin/contract` of `release` may start on any host.
     pub(crate) fn check_task(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
+        self.check_task_on_services(task, release)?;
+        let active = self.service.active();
+        let has_downtime = active.is_some_and(|it| it.downtime.requested);
+        let is_rollback = active.is_some_and(|it| it.is_undo() || it.kind == RolloutKind::Rollback);
+        let raises_floor = release.tolerates() > self.service.database.floor.generation;
+        if task == Task::Contract || (!is_rollback && (has_downtime || raises_floor)) {
+            self.sharing().try_for_each(|named| self.check_jobs_ended(named))?;
+        }
+        Ok(())
+    }
+
+    fn check_task_on_services(&self, task: Task, release: &Release) -> Result<(), Obstacle> {
         self.check_floor(release)?;
         self.check_contracted(release)?;
         if task == Task::Contract {
@@ -328,7 +350,7 @@ impl Service {
         self.known_releases().find(|release| release.id == *id)
     }
 
-    pub(super) fn known_releases(&self) -> impl Iterator<Item = &Release> {
+    pub(in crate::fleet) fn known_releases(&self) -> impl Iterator<Item = &Release> {
         self.completed.iter().chain(self.rollouts.values().filter_map(|rollout| rollout.target.as_ref()))
     }
 }

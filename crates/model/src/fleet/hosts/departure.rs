@@ -45,6 +45,7 @@ impl Fleet {
         for name in names {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.remove_host(host, "the host departed");
+                context.free_job_locks_of(host);
                 if services.get(&name).is_some_and(|here| here.declaration.backs_up) {
                     context.update_history(|history| history.expects_backups = true);
                 }

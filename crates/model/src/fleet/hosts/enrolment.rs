@@ -127,6 +127,7 @@ impl Fleet {
                 backs_up: declaration.backs_up && LEVEL_3 <= self.level,
                 notifies: declaration.notifies && LEVEL_4 <= self.level,
                 beside_fallback: declaration.beside_fallback && LEVEL_5 <= self.level,
+                declines_jobs: declaration.declines_jobs && self.level >= LEVEL_5,
                 ..declaration.clone()
             };
             self.services.entry(name.clone()).or_default().cancel_removal(host);

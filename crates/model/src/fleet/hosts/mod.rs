@@ -42,6 +42,9 @@ pub struct Declaration {
     /// Whether the host has `beside_fallback`. It is recorded from fleet level 5 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub beside_fallback: bool,
+    /// Whether the host has `jobs = false`. It is recorded from fleet level 5 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declines_jobs: bool,
 }
 
 impl Declaration {

@@ -1,4 +1,4 @@
-//! Force-releases a slot or the migration lock at an operator's request.
+//! Force-releases a slot, the migration lock or a job's lock at an operator's request.
 
 use crate::{
     Fence, HostId,
@@ -19,17 +19,20 @@ impl ServiceContext<'_> {
         let held = match lock {
             Lock::SlotOf(host) => self.host(host)?.change.as_ref().map(|change| change.fence),
             Lock::Migration => self.service.migration_lock.as_ref().map(|lock| lock.fence),
+            Lock::Job(job) => self.job_lock(job).map(|run| run.fence),
         };
         if held != Some(fence) {
             let assumed = match lock {
                 Lock::SlotOf(host) => format!("the slot of {host} with fence {fence}"),
                 Lock::Migration => format!("the migration lock with fence {fence}"),
+                Lock::Job(job) => format!("the lock of the job {job} with fence {fence}"),
             };
             return Err(Refusal::Outdated { assumed, actual: self.holders_of(lock) });
         }
         match lock {
             Lock::SlotOf(host) => self.break_slot(host, by),
             Lock::Migration => self.break_migration_lock(by),
+            Lock::Job(job) => Ok(self.break_job_lock(job, by)),
         }
     }
 
@@ -42,6 +45,7 @@ impl ServiceContext<'_> {
                     |(host, here): (&HostId, &HostService)| Some(held(host, here.change.as_ref()?.fence));
                 self.members().filter_map(held).collect()
             }
+            Lock::Job(job) => self.job_lock(job).iter().map(|run| held(&run.host, run.fence)).collect(),
             Lock::Migration => {
                 self.service.migration_lock.iter().map(|lock| held(&lock.host, lock.fence)).collect()
             }

@@ -47,6 +47,7 @@ impl ServiceContext<'_> {
             | Request::ChangeSecrets(_)
             | Request::GrantSecrets(_)
             | Request::Remove(_)
+            | Request::RunJob { .. }
             | Request::RecordRestore { .. }
             | Request::RetryMigration { .. }
             | Request::SetSchema { .. } => "this applies to services, not to @system",

@@ -218,3 +218,25 @@ fn keeps_the_git_revision() {
     let new = adopted([(1, holdings(&old, 1))]);
     assert_eq!(new.service().git_rev(&id("a")), Some("1a2b"));
 }
+
+#[test]
+fn an_older_backup_gets_the_git_revision() {
+    let mut backup = Lab::newest(1);
+    let mut old = backup.clone();
+    git_revs::push_from(&mut old, "a", "1a2b");
+    backup.fleet.keep_adopted(&adopted([(1, holdings(&old, 1))]).fleet, fence(0));
+    assert_eq!(backup.service().git_rev(&id("a")), Some("1a2b"));
+}
+
+#[test]
+fn an_older_backup_gets_the_owner_of_kept_data() {
+    let held = [(web(), holdings(&ownership::shop(), 1))].into();
+    let mut replaced = adopted([]);
+    replaced.apply(Act::Enrol(Enrolment { holdings: held, ..enrolment(1, "state-1") }));
+    removal::remove_leaving_data(&mut replaced);
+    let mut backup = adopted([]);
+    backup.fleet.keep_adopted(&replaced.fleet, fence(0));
+    let service = backup.service();
+    assert_eq!(service.owner(), Some(&"shop".parse().unwrap()));
+    assert!(service.is_removed && service.removals[&h(1)].is_done());
+}

@@ -134,6 +134,7 @@ pub(super) fn every_act() -> Vec<Act> {
             state: RemovalState::Done { kept: vec!["/data".into()] },
         }),
     ]);
+    acts.extend(super::jobs::sample_acts());
     acts
 }
 

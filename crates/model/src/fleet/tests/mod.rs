@@ -15,6 +15,7 @@ mod git_revs;
 mod handoff;
 mod history;
 mod hosts;
+mod jobs;
 mod joiners;
 mod keyring;
 mod maintenance;
@@ -92,6 +93,7 @@ pub(super) fn declaration() -> Declaration {
         channel: None,
         notifies: false,
         beside_fallback: false,
+        declines_jobs: false,
         backs_up: false,
     }
 }

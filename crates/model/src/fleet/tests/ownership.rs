@@ -26,7 +26,7 @@ fn deploy(lab: &mut Lab, release: &Release, rename_from: Option<&str>) -> Rollou
     rollout
 }
 
-fn shop() -> Lab {
+pub(super) fn shop() -> Lab {
     let mut lab = Lab::newest(1);
     deploy(&mut lab, &named("b", "shop"), None);
     lab

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::*;
 
 /// Rebuilds the cluster from the lab's current state.
-fn rebuilt(lab: &mut Lab) {
+pub(super) fn rebuilt(lab: &mut Lab) {
     let last = lab.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
     lab.fleet.rebuild(RebuildParams {

@@ -92,3 +92,22 @@ fn a_report_ends_only_its_own_removal() {
     }
     assert!(lab.service().removals.is_empty());
 }
+
+/// Removes the service from all hosts. Only `h1` finishes, and keeps a folder.
+pub(super) fn remove_leaving_data(lab: &mut Lab) {
+    undeclare(lab, 1);
+    assert_eq!(remove(lab, &[]), Reply::Done);
+    let state = RemovalState::Done { kept: vec!["uploads".into()] };
+    lab.report(1, Report::Removal { id: lab.fleet.revision, state });
+}
+
+#[test]
+fn recovery_keeps_only_finished_removals() {
+    let mut lab = Lab::newest(2);
+    undeclare(&mut lab, 2);
+    remove_leaving_data(&mut lab);
+    assert!(is_due(&lab, 2));
+    rebuild::rebuilt(&mut lab);
+    assert!(!is_due(&lab, 2));
+    assert!(lab.service().removals[&h(1)].is_done());
+}

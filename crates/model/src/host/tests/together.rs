@@ -122,6 +122,7 @@ fn together(setup: Setup) -> World {
             channel: None,
             notifies: false,
             beside_fallback: false,
+            declines_jobs: false,
             backs_up: false,
         },
     )]);

@@ -298,6 +298,7 @@ pub(super) fn name(report: &Report) -> String {
         Report::Overlap(_) => "overlap".into(),
         Report::System(_) => "system".into(),
         Report::Removal { .. } => "removal".into(),
+        Report::Job(_) => "job".into(),
         Report::Secrets(_) => "secrets".into(),
         Report::Runs { .. } => "runs".into(),
         Report::Moved { from, to, .. } => format!("{from} > {to}"),

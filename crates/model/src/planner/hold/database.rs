@@ -47,6 +47,20 @@ impl Hold {
                 "such a host is back, or you push the release to {service} too, \
                  with --downtime if this rollout has a downtime"
             )),
+            Obstacle::JobRunning { service, run, .. } => self.with_abort(advice![
+                "the job ends or times out; if it is safe to interrupt, stop it: ",
+                Remedy::StopRun(run.clone(), service.clone())
+            ]),
+            Obstacle::JobHostSilent { service, job, host } => advice![
+                format!(
+                    "{host} is reachable. If you have checked that the job no longer runs there, free its lock: "
+                ),
+                Remedy::BreakJobLock(job.clone(), service.clone())
+            ],
+            Obstacle::JobsUnreported { host, .. } => advice![
+                format!("{host} is reachable. If it is permanently gone, remove it: "),
+                Remedy::Remove(Some(host.clone()))
+            ],
             Obstacle::OtherService { service } => {
                 self.or_abort(format!("the rollout or migration of {service} has moved on"))
             }

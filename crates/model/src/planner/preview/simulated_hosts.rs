@@ -1,11 +1,11 @@
 //! Simulated hosts for previews. Every host that is not silent completes its assignment immediately and successfully.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::Sandbox;
 use crate::{
     HostId, ServiceName,
-    fleet::{Act, HostService, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
+    fleet::{Act, HostService, JobEnd, JobReport, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
     secrets::Held,
     system::{End, SystemReport, SystemState},
 };
@@ -68,6 +68,24 @@ impl Sandbox<'_> {
         });
         let missing: Vec<_> = missing.chain(fetched).collect();
         self.apply_reports(missing)
+    }
+
+    /// Ends the running jobs of all services, which may share the database. Returns whether there were any.
+    pub(super) fn end_jobs(&mut self) -> bool {
+        let mut ended = false;
+        for (name, service) in &self.fleet.services.clone() {
+            for run in service.jobs.values().filter_map(|job| job.running()) {
+                let report = Report::Job(JobReport::Ended {
+                    job: run.job.clone(),
+                    fence: run.fence,
+                    end: JobEnd::Succeeded,
+                    duration: Duration::ZERO,
+                });
+                let act = Act::Report { host: run.host.clone(), service: name.clone(), report };
+                ended |= !self.silent.contains(&run.host) && self.apply(act) == crate::fleet::Reply::Done;
+            }
+        }
+        ended
     }
 
     /// Finishes draining all retiring releases. Returns whether there were any.

@@ -58,8 +58,13 @@ impl Simulation<'_> {
                 continue;
             }
             let drains = plan.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Retiring { .. }));
+            let awaits_job = plan
+                .holds
+                .iter()
+                .any(|(hold, _)| matches!(hold.why, Why::Blocked { obstacle: Obstacle::JobRunning { .. } }));
             match self.record_holds(plan.holds) {
                 _ if drains && self.sandbox.retire() => (),
+                _ if awaits_job && self.sandbox.end_jobs() => (),
                 Some(time) => self.sandbox.now = self.sandbox.now + time,
                 None => return End::Held,
             }
@@ -82,7 +87,7 @@ impl Simulation<'_> {
             match self.sandbox.apply(act) {
                 Reply::Planned(results) => moved |= results.iter().any(Result::is_ok),
                 Reply::Done => moved = true,
-                Reply::Accepted(_) | Reply::Joined(_) | Reply::Refused(_) => (),
+                Reply::Accepted(_) | Reply::Joined(_) | Reply::JobGranted { .. } | Reply::Refused(_) => (),
             }
             self.record_migrations(&grants);
             self.record_waves();

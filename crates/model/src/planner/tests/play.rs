@@ -56,6 +56,7 @@ impl Harness {
             channel: None,
             notifies: false,
             beside_fallback: false,
+            declines_jobs: false,
             backs_up: false,
         };
         let enrolment = Enrolment {

@@ -117,7 +117,12 @@ async fn a_wrong_or_oversized_layer_is_refused() {
 async fn an_image_that_cannot_run_is_refused() {
     let host = TestStore::new();
     let service = "version = 1\n[service.web]\n";
-    let cases: [(Value, String, &str); 13] = [
+    let cases: [(Value, String, &str); 14] = [
+        (
+            json!({ "Cmd": ["sh"] }),
+            format!("{service}[job.cleanup]\ncommand = ['rake']\nschedule = '@daily'"),
+            "job.cleanup: the image has no program",
+        ),
         (json!({ "Cmd": ["/bash.sh"] }), String::new(), "has no \"/bin/bash\", the interpreter"),
         (json!({ "Cmd": ["/crlf.sh"] }), String::new(), "Windows line endings"),
         (json!({}), String::new(), "has no CMD or ENTRYPOINT"),

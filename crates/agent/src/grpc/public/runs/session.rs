@@ -153,7 +153,7 @@ pub(super) fn window(size: v1::RunWindow) -> Window {
 }
 
 pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v1::RunStatus {
-    let About { release, command, by, began_ms, detached, .. } = status.about;
+    let About { release, command, by, began_ms, detached, job, .. } = status.about;
     v1::RunStatus {
         run: run.id(),
         service: service.to_string(),
@@ -169,5 +169,7 @@ pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v
             Some(Exit::Unknown) | None => None,
         },
         stopped: status.stopped,
+        job: job.map(|grant| grant.job.to_string()).unwrap_or_default(),
+        timed_out: status.timed_out,
     }
 }

@@ -13,6 +13,7 @@ mod needs_person;
 mod pace;
 mod partners;
 mod recovery;
+mod removed_partners;
 mod rollbacks;
 mod secrets;
 
@@ -95,6 +96,7 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
         channel: None,
         notifies: false,
         beside_fallback: false,
+        declines_jobs: false,
         backs_up,
     };
     Enrolment {

@@ -1,0 +1,189 @@
+//! Starts the jobs that the fleet grants to this host, and reports their results.
+//!
+//! Each grant has one task, which alone starts the command and reports its end. So no report can overtake a start.
+
+use std::{collections::BTreeSet, io, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use host::{
+    driver::Reporter as _,
+    runs::jobs::{self, JobOptions, PreparedJob},
+};
+use model::{
+    ServiceName,
+    fleet::{JobEnd, JobReport, JobRun, JobTrigger, Report},
+    host::Answer,
+};
+use ports::fault::Chain;
+use supervisor::runs::Run;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::{Running, Services, declarations};
+use crate::tasks::Task;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// After an answer that took longer, an operator may have freed the lock.
+const FRESH_ANSWER: Duration = Duration::from_secs(5);
+
+pub(crate) async fn run(task: Task, services: Services) {
+    tokio::join!(follow_grants(&services), report_running_jobs(&task, &services));
+}
+
+async fn follow_grants(services: &Services) {
+    let mut assignments = services.assignments.clone();
+    let mut known = BTreeSet::new();
+    let mut tasks = FuturesUnordered::new();
+    loop {
+        let assignment = assignments.borrow_and_update().clone();
+        let is_mine = services.link.is_mine(assignment.state.as_deref());
+        for (service, assigned) in assignment.jobs.iter().filter(|_| is_mine) {
+            for run in &assigned.runs {
+                if known.insert(run.id()) {
+                    tasks.push(Grant { services, service: service.clone(), run: run.clone() }.follow());
+                }
+            }
+        }
+        tokio::select! {
+            changed = assignments.changed() => if changed.is_err() { return },
+            Some(id) = tasks.next() => { known.remove(&id); }
+        }
+    }
+}
+
+/// Tells a recovered cluster which jobs still run here, for as long as it asks.
+async fn report_running_jobs(task: &Task, services: &Services) {
+    let Services { context, link, .. } = services;
+    let mut assignments = services.assignments.clone();
+    while assignments.wait_for(|now| now.jobs.values().any(|jobs| jobs.must_report)).await.is_ok() {
+        let assignment = assignments.borrow().clone();
+        let is_mine = link.is_mine(assignment.state.as_deref());
+        for (service, _) in assignment.jobs.iter().filter(|(_, jobs)| is_mine && jobs.must_report) {
+            let running = jobs::running(&context.settings.agent.state_dir, service);
+            task.record(running.as_ref().err());
+            if let Ok(running) = running {
+                let runs = running.into_iter().map(|(_, grant)| grant).collect();
+                link.report(service.clone(), Report::Job(JobReport::Running(runs))).await;
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+struct Grant<'a> {
+    services: &'a Services,
+    service: ServiceName,
+    run: JobRun,
+}
+
+impl Grant<'_> {
+    /// Returns the run's id once the grant is gone.
+    async fn follow(self) -> String {
+        let (end, duration) = match self.start().await {
+            Ok(()) => self.wait_for_end().await,
+            Err(reason) => (JobEnd::NotStarted { reason }, Duration::ZERO),
+        };
+        while self.assigned().is_some() {
+            info!(service = %self.service, run = self.run.id(), ?end, "a job has ended");
+            let job = self.run.job.clone();
+            self.report(JobReport::Ended { job, fence: self.run.fence, end: end.clone(), duration }).await;
+            sleep(RETRY_INTERVAL).await;
+        }
+        self.run.id()
+    }
+
+    /// The grant as the latest assignment has it.
+    fn assigned(&self) -> Option<JobRun> {
+        let assignment = self.services.assignments.borrow();
+        assignment.jobs.get(&self.service)?.runs.iter().find(|run| run.id() == self.run.id()).cloned()
+    }
+
+    fn awaits_start(&self) -> bool {
+        self.assigned().is_some_and(|run| !run.started)
+    }
+
+    /// Starts the command, unless the grant is revoked or an earlier agent has used it.
+    async fn start(&self) -> Result<(), String> {
+        let context = &self.services.context;
+        while self.awaits_start() {
+            if let Some(running) = self.allowed_service() {
+                // A failure uses up the due time too. Otherwise it would be granted again and again, unnoticed.
+                let prepared =
+                    PreparedJob::new(&running.world, &self.service, &self.run, self.options(&running)).await;
+                let _delays_shutdown = context.job_starts.token();
+                if !context.stop.is_cancelled() && self.ask_to_start().await {
+                    info!(service = %self.service, run = self.run.id(), "starting a job");
+                    let started = async { prepared?.start().await }.await;
+                    return started.map_err(|error| running.world.mask().excerpt(&Chain(&error).to_string()));
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The fleet may not know yet that this host declines jobs. Once it does, it revokes the grant.
+    fn allowed_service(&self) -> Option<Running> {
+        let mut roster = self.services.roster.borrow().clone();
+        let declared = declarations(&self.services.context, &roster).remove(&self.service)?;
+        roster.remove(&self.service).filter(|_| !declared.declines_jobs)
+    }
+
+    fn options(&self, running: &Running) -> JobOptions {
+        let (by, at) = match &self.run.trigger {
+            JobTrigger::Due(due) => ("schedule", *due),
+            JobTrigger::Operator(name) => (name.as_str(), self.run.granted_at),
+        };
+        let at = std::time::UNIX_EPOCH + Duration::from_millis(at.0);
+        JobOptions {
+            by: by.to_owned(),
+            scheduled_at: humantime::format_rfc3339_seconds(at).to_string(),
+            log_limit_bytes: running.table.settings.log_limit_bytes,
+            open_files: self.services.context.open_files,
+        }
+    }
+
+    async fn ask_to_start(&self) -> bool {
+        let asked = Instant::now();
+        let start = JobReport::Start { job: self.run.job.clone(), fence: self.run.fence };
+        if self.report(start).await != Answer::Accepted {
+            return false;
+        }
+        while asked.elapsed() > FRESH_ANSWER && self.awaits_start() {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.assigned().is_some()
+    }
+
+    async fn wait_for_end(&self) -> (JobEnd, Duration) {
+        let parent = host::runs::dir(&self.services.context.settings.agent.state_dir, &self.service);
+        let run = Run::at(parent.join(self.run.id()));
+        let mut has_warned = false;
+        loop {
+            let checked = match run.status() {
+                Ok(status) => match jobs::end_of(&status) {
+                    Some(end) => return (end, status.duration),
+                    None => run.enforce_timeout(),
+                },
+                // The record is written before the keeper is spawned, so the command cannot start any more.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let reason =
+                        "its host has no record of it; the agent may have died before the start".into();
+                    return (JobEnd::Unknown { reason }, Duration::ZERO);
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = checked
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                warn!(run = run.id(), %error, "cannot check a job, so it keeps its lock");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn report(&self, report: JobReport) -> Answer {
+        self.services.link.report(self.service.clone(), Report::Job(report)).await
+    }
+}

@@ -1,0 +1,105 @@
+//! The jobs in a status, and in the preview of a push.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::v1;
+use host::clock;
+use model::{
+    JobName, Release, ServiceName,
+    definition::JobDefinition,
+    fleet::{Fleet, JobRun, JobWait, Service},
+    planner::jobs::JobOutlook,
+    time::WallTime,
+};
+
+use crate::cluster::leadership::View;
+
+const PREVIEWED_TIMES: usize = 3;
+const REPORT_MARGIN: Duration = Duration::from_secs(600);
+
+pub(super) fn list(
+    fleet: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+    view: Option<&View>,
+) -> Vec<v1::JobStatus> {
+    let describe = |job: &JobName| {
+        let defined = fleet.defined_jobs(name).find(|it| it.name == *job);
+        let record = service.jobs.get(job).cloned().unwrap_or_default();
+        let outlook = view.and_then(|view| view.jobs.get(&(name.clone(), job.clone())));
+        let wait = outlook.and_then(|it| it.wait.as_ref()).filter(|_| record.lock.is_none());
+        let overdue = record.lock.as_ref().and_then(|run| overdue_lock(run, name, clock::wall()));
+        v1::JobStatus {
+            job: job.to_string(),
+            schedule: defined.map(|it| it.schedule.cron.clone()).unwrap_or_default(),
+            zone: defined.map(|it| it.schedule.zone.clone()).unwrap_or_default(),
+            lock: record.lock.as_ref().map(Into::into),
+            last: record.last.clone().map(Into::into),
+            last_success_ms: record.last_success.map(|at| at.0),
+            last_skipped_ms: record.last_skipped.map(|at| at.0),
+            next_ms: outlook.and_then(|it| it.next).map(|at| at.0),
+            stalled: overdue.is_some()
+                || outlook.is_some_and(|it| is_stalled(it, service.active.is_some(), clock::wall())),
+            blocked_by: overdue.or_else(|| wait.map(ToString::to_string)),
+        }
+    };
+    let locked = service.jobs.iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
+    let jobs: BTreeSet<_> = fleet.defined_jobs(name).map(|job| &job.name).chain(locked).collect();
+    jobs.into_iter().map(describe).collect()
+}
+
+/// Describes a lock that has outlasted the job's timeout, for example because its host cannot read the run's record.
+fn overdue_lock(run: &JobRun, service: &ServiceName, now: WallTime) -> Option<String> {
+    let timeout = run.release.jobs(service).find(|job| job.name == run.job)?.timeout;
+    let held = Duration::from_millis(now.0.saturating_sub(run.granted_at.0));
+    (held > timeout.saturating_add(REPORT_MARGIN)).then(|| {
+        format!("{} has reported no result, although the timeout has passed; see its agent's log", run.host)
+    })
+}
+
+/// The other waits are intended, end by themselves, or have a hold.
+fn is_stalled(outlook: &JobOutlook, has_rollout: bool, now: WallTime) -> bool {
+    let is_due = outlook.next.is_some_and(|next| next <= now);
+    match outlook.wait {
+        // In these cases, the leader cannot tell whether the job is due.
+        Some(JobWait::Clock | JobWait::ClockWasAhead | JobWait::Unreadable(_)) => true,
+        Some(JobWait::NoHost) => is_due,
+        Some(JobWait::RolledBack | JobWait::Schema) => is_due && !has_rollout,
+        _ => false,
+    }
+}
+
+pub(crate) fn preview(fleet: &Fleet, name: &ServiceName, release: &Release) -> Vec<v1::JobAhead> {
+    let is_allowed = fleet.declaring(name).any(|(_, on_host)| !on_host.declaration.declines_jobs);
+    let describe = |job: &JobDefinition| {
+        let next = |after: &WallTime| schedule::due_times(&job.schedule, *after).ok()?.next;
+        let times = std::iter::successors(next(&clock::wall()).filter(|_| is_allowed), next);
+        v1::JobAhead {
+            job: job.name.to_string(),
+            schedule: job.schedule.cron.clone(),
+            zone: job.schedule.zone.clone(),
+            next_ms: times.take(PREVIEWED_TIMES).map(|at| at.0).collect(),
+        }
+    };
+    release.jobs(name).map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unintended_waits_stall_a_job() {
+        for (wait, next, has_rollout, expected) in [
+            (JobWait::NoHost, 1, false, true),
+            (JobWait::NoHost, 9, false, false),
+            (JobWait::ClockWasAhead, 9, false, true),
+            (JobWait::Stopped, 1, false, false),
+            (JobWait::RolledBack, 1, true, false),
+            (JobWait::RolledBack, 1, false, true),
+        ] {
+            let outlook = JobOutlook { next: Some(WallTime(next)), wait: Some(wait) };
+            assert_eq!(is_stalled(&outlook, has_rollout, WallTime(5)), expected, "{outlook:?}");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! `run --job`: asks the fleet for a run of a job, and follows it.
+
+use std::time::Duration;
+
+use api::{
+    Client, Exit,
+    v1::{self, JobOutcome},
+};
+use model::{
+    JobName, ServiceName,
+    fleet::{LEVEL_5, Operator},
+};
+use provision::join;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{
+    args::Run,
+    commands::{
+        Context, check_quorum, into_service, operator_name,
+        shared::{
+            application, fleet_level, run_console,
+            run_hosts::{self, Hosts},
+            scratch,
+            wait::{OUTAGE_TIMEOUT, POLL_INTERVAL, is_transient},
+        },
+    },
+    failure::Failure,
+    render,
+};
+
+/// How long to wait for the fleet to learn a result that the host has already shown.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Result<u8, Failure> {
+    let service = find_service(context, job, args).await?;
+    let request = v1::RunJobRequest {
+        service: service.to_string(),
+        by: Some(Operator::new(operator_name(None), "").into()),
+        job: job.to_string(),
+        host: args.host.as_ref().map(ToString::to_string),
+    };
+    let interrupted = scratch::interrupted();
+    let id = context.client.run_job(request).await?;
+    let run = GrantedRun { client: context.client.clone(), service, job, id };
+    tokio::select! {
+        result = run.attend(context, args.detach) => result,
+        () = interrupted => Err(run.left(Exit::Interrupted, "interrupted; the job keeps running")),
+    }
+}
+
+async fn find_service(context: &Context, job: &JobName, args: &Run) -> Result<ServiceName, Failure> {
+    let named = args.service_arg.name();
+    let mut status = context.client.status(named.as_ref()).await?;
+    check_quorum(&status, "run a job")?;
+    fleet_level::check_at_least(LEVEL_5, &status, "run --job")?;
+    // Another application may have a job of the same name.
+    if named.is_some() || !application::project_services()?.is_empty() {
+        let own = context.services(named).await?;
+        status.services.retain(|it| own.iter().any(|name| name.as_str() == it.service));
+    }
+    let owners = status.services.iter().filter(|it| it.job(job.as_str()).is_some());
+    let mut owners: Vec<ServiceName> = owners.filter_map(|it| it.service.parse().ok()).collect();
+    if owners.len() > 1 {
+        let text = format!("several services have a job {job}: {}", join(&owners));
+        return Err(Failure::new(Exit::Usage, text, Some("name one with --service")));
+    }
+    owners.pop().ok_or_else(|| {
+        let known = join(status.services.iter().flat_map(|it| &it.jobs).map(|it| &it.job));
+        let known = if known.is_empty() { known } else { format!("; the jobs are: {known}") };
+        let next = format!("check the name and the service, or push a release that has [job.{job}]");
+        Failure::new(Exit::Rejected, format!("no job {job} is deployed{known}"), Some(&next))
+    })
+}
+
+struct GrantedRun<'a> {
+    client: Client,
+    service: ServiceName,
+    job: &'a JobName,
+    id: String,
+}
+
+impl GrantedRun<'_> {
+    async fn attend(&self, context: &mut Context, detach: bool) -> Result<u8, Failure> {
+        let found = loop {
+            let has_ended = self.lock(&self.wait_for(|lock| lock.started).await?).is_none();
+            match self.find_on_host().await {
+                Ok(None) if !has_ended => sleep(POLL_INTERVAL).await,
+                found => break found,
+            }
+        };
+        let seen = match found {
+            Ok(Some((_, status))) if detach => {
+                context.printer.run_detached(&status);
+                return Ok(0);
+            }
+            Ok(Some((host, _))) => self.print_output(&host).await,
+            Ok(None) => return self.fleet_result().await,
+            Err(failure) => Err(failure),
+        };
+        match seen {
+            Ok(status) => {
+                // Until the lock is free, a script's next `run --job` would be refused.
+                let _ = timeout(REPORT_TIMEOUT, self.wait_for(|_| false)).await;
+                run_console::exit_code(&status)
+            }
+            Err(failure) if detach || failure.exit == Exit::Failed => {
+                Err(self.left(Exit::Unavailable, &format!("{}; the job may be running", failure.text)))
+            }
+            Err(failure) => {
+                render::warn(&format!("{}; waiting for the job's result without its output", failure.text));
+                self.fleet_result().await
+            }
+        }
+    }
+
+    /// `None` until the host has started the command.
+    async fn find_on_host(&self) -> Result<Option<(Client, v1::RunStatus)>, Failure> {
+        let mut hosts = Hosts::new(&self.client, &self.service).await?;
+        let host = hosts.client(run_hosts::host_of(&self.id)?).await?;
+        let runs = host.list_runs(v1::ListRunsRequest { service: self.service.to_string() }).await?;
+        Ok(runs.into_iter().find(|it| it.run == self.id).map(|status| (host, status)))
+    }
+
+    async fn print_output(&self, host: &Client) -> Result<v1::RunStatus, Failure> {
+        let request =
+            v1::ReadRunRequest { service: self.service.to_string(), run: self.id.clone(), follow: true };
+        run_console::print_while_read(&mut host.read_run(request).await?, &self.service).await
+    }
+
+    /// The fleet knows whether the command failed, but not its exit code.
+    async fn fleet_result(&self) -> Result<u8, Failure> {
+        let service = self.wait_for(|_| false).await?;
+        let Some(result) = self.result(&service) else {
+            return Err(self.left(Exit::Unavailable, "the fleet no longer has the run's result"));
+        };
+        let exit = match result.outcome() {
+            JobOutcome::Succeeded => return Ok(0),
+            JobOutcome::Stopped => Exit::Interrupted,
+            JobOutcome::Unknown | JobOutcome::Unspecified => Exit::Unavailable,
+            _ => Exit::Failed,
+        };
+        Err(Failure::new(
+            exit,
+            format!("the job {} {result}", self.job),
+            result.output_hint(&service).as_deref(),
+        ))
+    }
+
+    /// Polls until the run's lock meets the condition, or is gone. Fails if the command will never start.
+    async fn wait_for(&self, condition: fn(&v1::JobLock) -> bool) -> Result<v1::ServiceStatus, Failure> {
+        let mut heard = Instant::now();
+        while heard.elapsed() < OUTAGE_TIMEOUT {
+            let status = match self.client.status(Some(&self.service)).await {
+                Err(error) if !is_transient(&error) => {
+                    return Err(self.left(Exit::Unavailable, &error.to_string()));
+                }
+                response => response.ok().filter(|status| !status.stale),
+            };
+            if let Some(service) = status.and_then(|status| into_service(status, &self.service)) {
+                if let Some(result) =
+                    self.result(&service).filter(|it| it.outcome() == JobOutcome::NotStarted)
+                {
+                    let next = "fix the cause and run it again, or choose another host with --host";
+                    return Err(Failure::new(
+                        Exit::Rejected,
+                        format!("the job {} {result}", self.job),
+                        Some(next),
+                    ));
+                }
+                let Some(lock) = self.lock(&service).filter(|lock| !condition(lock)) else {
+                    return Ok(service);
+                };
+                if service.host(&lock.host).is_some_and(|host| host.silent_ms.is_none()) {
+                    heard = Instant::now();
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(self
+            .left(Exit::Unavailable, "the fleet or the job's host does not answer; the job may be running"))
+    }
+
+    fn lock<'s>(&self, service: &'s v1::ServiceStatus) -> Option<&'s v1::JobLock> {
+        service.job(self.job.as_str())?.lock.as_ref().filter(|lock| lock.run == self.id)
+    }
+
+    fn result<'s>(&self, service: &'s v1::ServiceStatus) -> Option<&'s v1::JobResult> {
+        service.job(self.job.as_str())?.last.as_ref().filter(|last| last.run == self.id)
+    }
+
+    /// The error for leaving before the result is known.
+    fn left(&self, exit: Exit, text: &str) -> Failure {
+        let Self { id, service, .. } = self;
+        let next = format!(
+            "follow it: `deployinator runs logs {id} --service {service} --follow`; \
+             or stop it: `deployinator runs stop {id} --service {service}`"
+        );
+        Failure::new(exit, text, Some(&next))
+    }
+}

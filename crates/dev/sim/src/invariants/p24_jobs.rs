@@ -1,0 +1,197 @@
+//! P24: a due time starts at most once, and a job never overlaps itself. Jobs also respect the database, and run again
+//! after the faults.
+//!
+//! A run counts as started from the entry that allows it, because no host can start a process at that very moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{
+    Fence, JobName, Release, ServiceName,
+    definition::Schedule,
+    fleet::{Act, Fleet, JobReport, JobRun, JobTrigger, Lock, Obstacle, Report, Request, Rollout, Task},
+    planner::{Why, jobs::MAX_CLOCK_SKEW_MS},
+    time::WallTime,
+};
+
+use super::{Applied, Verdict, downtime::Downtime, p14_floor::Floor};
+use crate::{
+    ServiceNo,
+    coverage::Exception,
+    world::{
+        Leader, Spot, World,
+        jobs::{JobProcess, due_times},
+    },
+};
+
+#[derive(Default)]
+pub(crate) struct Jobs {
+    /// The locks of jobs and migrations that an operator broke.
+    broken: BTreeSet<Fence>,
+    /// The true time at which each schedule was first deployed.
+    deployed: BTreeMap<(ServiceName, JobName, Schedule), WallTime>,
+}
+
+fn violation(run: &JobRun, text: &str) -> Verdict {
+    Err(("P24", format!("the job {} on {} ({:?}) {text}", run.job, run.host, run.trigger)))
+}
+
+/// The programs that really run on the service's database.
+fn tasks(world: &World, service: ServiceNo) -> impl Iterator<Item = (Task, Fence)> {
+    let spots = |service| (0..world.hosts.len()).map(move |host| Spot::first(host, service));
+    let runs =
+        world.scenario.sharing(service).flat_map(spots).filter_map(|it| world.keeper(it).migration.as_ref());
+    runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
+}
+
+impl Jobs {
+    fn is_broken(&self, world: &World, exception: Exception, fence: Fence) -> bool {
+        world.excuses(exception, self.broken.contains(&fence))
+    }
+
+    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+        if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) = applied.request() {
+            self.broken.insert(*fence);
+        }
+        for job in world.services.iter().flat_map(|name| applied.after.defined_jobs(name)) {
+            let key = (job.service.clone(), job.name.clone(), job.schedule.clone());
+            self.deployed.entry(key).or_insert_with(|| world.true_wall());
+        }
+        if let Act::Report { service, report: Report::Job(JobReport::Start { job, .. }), .. } = applied.act
+            && let Some(number) = world.service_number(service)
+            && let Some(run) = applied.after.services[service].jobs.get(job).and_then(|it| it.running())
+            && applied.before.services[service].jobs[job].running().is_none()
+        {
+            self.check_service(world, number, run)?;
+            self.check_due_time(world, service, run)?;
+        }
+        Ok(())
+    }
+
+    fn check_service(&self, world: &World, number: ServiceNo, run: &JobRun) -> Verdict {
+        let Some(service) = world.known(number) else { return Ok(()) };
+        if tasks(world, number)
+            .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
+        {
+            violation(run, "starts during a migration")
+        } else if service.stopped.is_some() {
+            violation(run, "starts during a stop")
+        } else if service.active().is_some_and(|active| active.downtime.stopped) {
+            violation(run, "starts during a downtime")
+        } else if service.last_completed() != Some(&run.release) {
+            violation(run, "is not from the last completed release")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_due_time(&self, world: &World, service: &ServiceName, run: &JobRun) -> Verdict {
+        let JobTrigger::Due(due) = run.trigger else { return Ok(()) };
+        let Some(job) = run.release.jobs(service).find(|job| job.name == run.job) else {
+            return violation(run, "is not defined");
+        };
+        let deployed = self.deployed[&(service.clone(), job.name.clone(), job.schedule.clone())];
+        if due_times(&job.schedule, run.granted_at).latest != Some(due) {
+            violation(run, "was not the latest due time at its grant")
+        } else if due < deployed
+            && !world.excuses(Exception::ClockBehind, due.0 + world.jobs.max_lag >= deployed.0)
+        {
+            violation(run, "was due before its schedule was deployed")
+        } else if due.0 > world.true_wall().0 + MAX_CLOCK_SKEW_MS
+            && !world.excuses(Exception::ClocksAhead, world.jobs.was_majority_ahead)
+        {
+            violation(run, "starts long before it is due")
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(crate) fn starts(&self, world: &World, process: &JobProcess) -> Verdict {
+        let run = &process.run;
+        if world.jobs.opted_out.contains(&(process.host, process.service)) {
+            return violation(run, "starts on a host that has opted out");
+        }
+        for other in world.jobs.processes.iter().filter(|other| other.run.job == run.job) {
+            if matches!(run.trigger, JobTrigger::Due(_)) && other.run.trigger == run.trigger {
+                return violation(run, "starts twice");
+            }
+            let fences = [other.run.fence, run.fence];
+            if other.ends > world.at
+                && !fences.iter().any(|it| self.is_broken(world, Exception::BrokenJobLock, *it))
+            {
+                return violation(run, &format!("overlaps its run on h{}", other.host));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a running job against the database. `starting` is a program that is about to start on it.
+    pub(crate) fn runs(
+        &self,
+        world: &World,
+        (floor, downtime): (&Floor, &Downtime),
+        process: &JobProcess,
+        starting: Option<(Task, Fence)>,
+    ) -> Verdict {
+        let run = &process.run;
+        let mut exclusive = tasks(world, process.service)
+            .chain(starting)
+            .filter(|(task, fence)| *task == Task::Contract || downtime.is_for(*fence));
+        let verdict = if exclusive
+            .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
+        {
+            violation(run, "runs during a contract, or the migration of a downtime")
+        } else if floor.runs(world, Spot::first(process.host, process.service), &run.release.id).is_err() {
+            violation(run, "runs below the floor")
+        } else {
+            return Ok(());
+        };
+        if self.is_broken(world, Exception::BrokenJobLock, run.fence) { Ok(()) } else { verdict }
+    }
+}
+
+/// A rollback never waits for a job.
+pub(crate) fn planned(leader: &Leader, fleet: &Fleet) -> Verdict {
+    for hold in &leader.holds {
+        if let Why::Blocked { obstacle } = &hold.why
+            && let Obstacle::JobRunning { .. }
+            | Obstacle::JobHostSilent { .. }
+            | Obstacle::JobsUnreported { .. } = obstacle
+            && let Some(id) = hold.rollout
+            && fleet.services[&hold.service].rollouts.get(&id).is_some_and(|it| Rollout::goes_back(it))
+        {
+            return Err(("P24", format!("the rollback {id} waits: {obstacle}")));
+        }
+    }
+    Ok(())
+}
+
+/// A job that could run, and has not run on schedule since the faults ended.
+pub(crate) fn overdue(world: &World) -> Option<&JobName> {
+    let healed = world.scenario.ends();
+    let has_run = |job: &JobName| {
+        let mut recent = world.jobs.processes.iter().filter(|process| process.began > healed);
+        recent.any(|it| it.run.job == *job && matches!(it.run.trigger, JobTrigger::Due(_)))
+    };
+    world.services.iter().enumerate().find_map(|(number, name)| {
+        let release = world.known(number)?.last_completed()?;
+        let job = release.jobs(name).find(|job| !has_run(&job.name))?;
+        (!cannot_run(world, number, release)).then_some(&job.name)
+    })
+}
+
+fn cannot_run(world: &World, number: ServiceNo, release: &Release) -> bool {
+    let name = &world.services[number];
+    let service = &world.fleet.services[name];
+    let included = world.fleet.declaring(name).filter(|(_, here)| here.excluded.is_none());
+    let has_host = included.filter_map(|(host, _)| world.number(host)).any(|host| {
+        !world.jobs.opted_out.contains(&(host, number))
+            && world.is_in_service(host, number)
+            && world.hosts[host].disks[number].ledger.serving.as_ref() == Some(release)
+            && world.traits(number, &release.id).ill_on(host).is_none()
+    });
+    let is_unfit =
+        !service.allows(release) || service.is_ahead(release) || service.quarantine.contains_key(&release.id);
+    world.excuses(Exception::NoJobHost, !has_host)
+        || world.excuses(Exception::UnfitJobRelease, is_unfit)
+        || world.excuses(Exception::ClocksAhead, world.jobs.was_majority_ahead)
+}

@@ -1,0 +1,133 @@
+//! Hosts ask to start their granted runs, run them, and report how they ended.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::{
+    JobName, ServiceName,
+    fleet::{Act, AssignedJobs, JobEnd, JobReport, JobRun, Reply, Report},
+};
+
+use crate::{
+    At, HostNo, ServiceNo,
+    coverage::Group,
+    world::{From, World},
+};
+
+/// A run that has really started. It outlives its agent.
+pub(crate) struct JobProcess {
+    pub(crate) host: HostNo,
+    pub(crate) service: ServiceNo,
+    pub(crate) run: JobRun,
+    pub(crate) began: At,
+    pub(crate) ends: At,
+    end: JobEnd,
+}
+
+/// An agent's memory of jobs. A restart clears it.
+#[derive(Default)]
+pub(crate) struct JobAgent {
+    pub(crate) assigned: BTreeMap<ServiceName, AssignedJobs>,
+    /// The unanswered proposals, by letter.
+    pending: BTreeMap<usize, Topic>,
+}
+
+/// An agent has at most one unanswered proposal on each topic.
+#[derive(PartialEq)]
+pub(super) enum Topic {
+    Step(ServiceName, JobName),
+    Run(ServiceNo, Box<JobRun>),
+    Running(ServiceNo),
+}
+
+impl World {
+    pub(crate) fn running_jobs(&self) -> impl Iterator<Item = &JobProcess> {
+        self.jobs.processes.iter().filter(|process| process.ends > self.at)
+    }
+
+    pub(super) fn submit_once(&mut self, host: HostNo, topic: Topic, act: Act) {
+        let Some(agent) = &mut self.hosts[host].agent else { return };
+        if agent.jobs.pending.values().all(|pending| *pending != topic) {
+            agent.jobs.pending.insert(self.letters.len(), topic);
+            self.submit(host, From::Job, act);
+        }
+    }
+
+    pub(super) fn report_jobs(&mut self, host: HostNo) {
+        let Some(agent) = &self.hosts[host].agent else { return };
+        let name = self.hosts[host].name.clone();
+        for (service, assigned) in agent.jobs.assigned.clone() {
+            let Some(number) = self.service_number(&service) else { continue };
+            let act = |report| Act::Report {
+                host: name.clone(),
+                service: service.clone(),
+                report: Report::Job(report),
+            };
+            if assigned.must_report {
+                let own = self.running_jobs().filter(|it| it.host == host && it.service == number);
+                let report = JobReport::Running(own.map(|process| process.run.clone()).collect());
+                self.submit_once(host, Topic::Running(number), act(report));
+            }
+            for run in assigned.runs {
+                if let Some(report) = self.report_on(&run) {
+                    let topic = Topic::Run(number, Box::new(JobRun { started: true, ..run }));
+                    self.submit_once(host, topic, act(report));
+                }
+            }
+        }
+    }
+
+    fn report_on(&self, run: &JobRun) -> Option<JobReport> {
+        let job = run.job.clone();
+        let fence = run.fence;
+        let (end, lasted) = match self.jobs.processes.iter().rfind(|process| process.run.fence == fence) {
+            Some(process) if process.ends > self.at => return None,
+            Some(process) => (process.end.clone(), process.ends - process.began),
+            None if run.started => (JobEnd::Unknown { reason: "the host has no record".into() }, 0),
+            None => return Some(JobReport::Start { job, fence }),
+        };
+        Some(JobReport::Ended { job, fence, end, duration: Duration::from_millis(lasted) })
+    }
+
+    pub(in crate::world) fn on_job_reply(&mut self, host: HostNo, letter: usize, reply: &Reply) {
+        let Some(agent) = &mut self.hosts[host].agent else { return };
+        let Some(Topic::Run(service, run)) = agent.jobs.pending.remove(&letter) else { return };
+        let Act::Report { report: Report::Job(report), .. } = &self.letters[letter].command.act else {
+            return;
+        };
+        match (report, reply) {
+            (JobReport::Start { .. }, Reply::Refused(_)) => {
+                self.jobs.coverage.met(Group::Job, "refused start");
+            }
+            (JobReport::Start { .. }, _) => self.spawn_job(host, service, *run),
+            _ if self.jobs.processes.iter().all(|process| process.run.fence != run.fence) => {
+                self.jobs.coverage.met(Group::Job, "no record");
+            }
+            _ => (),
+        }
+    }
+
+    fn spawn_job(&mut self, host: HostNo, service: ServiceNo, run: JobRun) {
+        // A crash here leaves a run that the fleet has allowed, and that the host has no record of.
+        if !self.settling && self.chance.one_in(50) {
+            return self.restart_agent(host);
+        }
+        let (takes, end) = match self.chance.below(10) {
+            0 => (60_000, JobEnd::TimedOut),
+            1 => (100, JobEnd::Failed { reason: "exit code 1".into() }),
+            _ => (*self.chance.pick(&[100, 3_000, 25_000]), JobEnd::Succeeded),
+        };
+        self.told(|| format!("h{host} {service}: job {} runs for {takes} ms: {:?}", run.job, run.trigger));
+        let process = JobProcess { host, service, run, began: self.at, ends: self.at + takes, end };
+        self.watch(|invariants, world| invariants.job_starts(world, &process));
+        self.jobs.processes.push(process);
+    }
+
+    /// The host has lost power.
+    pub(in crate::world) fn kill_jobs(&mut self, host: HostNo) {
+        for process in self.jobs.processes.iter_mut().filter(|it| it.host == host && it.ends > self.at) {
+            process.ends = self.at;
+            process.end = JobEnd::Unknown { reason: "the host rebooted".into() };
+            self.jobs.coverage.met(Group::Job, "lost in a reboot");
+        }
+    }
+}

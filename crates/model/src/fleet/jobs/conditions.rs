@@ -1,0 +1,205 @@
+//! When a job may start, and when other work must wait for one. `apply` and the planner share these rules.
+
+use super::{Job, JobEnd, JobRun, JobTrigger};
+use crate::{
+    HostId, JobName, Release,
+    definition::{JobDefinition, Schedule},
+    fleet::{
+        Availability, HostService, MigrationState, Obstacle, Refusal, RolloutKind, RolloutPhase,
+        view::{Named, View},
+    },
+    time::WallTime,
+};
+
+/// Why a job cannot start now. `apply` replies with these texts, so a change of wording needs a fleet level.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JobWait {
+    #[error("the last completed release does not define this job")]
+    Undefined,
+    #[error("all hosts of the service have jobs = false")]
+    Disabled,
+    #[error("the job is still running on {0}")]
+    Running(HostId),
+    #[error("{0} has not reported its jobs since the cluster was recovered")]
+    Unreported(HostId),
+    #[error("the service is stopped")]
+    Stopped,
+    #[error("a migration or contract is running, or its result is unknown")]
+    Migration,
+    #[error("a downtime is in progress")]
+    Downtime,
+    #[error("the last completed release does not fit the database")]
+    Schema,
+    #[error("the last completed release is quarantined, or is being rolled back")]
+    RolledBack,
+    #[error("no host that allows jobs is in service and has the release")]
+    NoHost,
+    #[error("a schema change or downtime is waiting for running jobs")]
+    DatabaseFirst,
+    #[error("most voters have not confirmed the leader's clock")]
+    Clock,
+    #[error("a clock was ahead, so later times count as done; to start from now, rename the job")]
+    ClockWasAhead,
+    #[error("the leader cannot read the schedule: {0}")]
+    Unreadable(String),
+}
+
+impl From<JobWait> for Refusal {
+    fn from(wait: JobWait) -> Self {
+        Self::NotNow(wait.to_string())
+    }
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn job_definition(&self, job: &JobName) -> Option<&'a JobDefinition> {
+        self.service.last_completed()?.jobs(self.name).find(|defined| defined.name == *job)
+    }
+
+    /// The schedule that should be in effect. A disabled job has none, so that enabling it runs no missed time.
+    pub(crate) fn wanted_schedule(&self, job: &JobName) -> Option<&'a Schedule> {
+        self.job_definition(job).filter(|_| !self.are_jobs_disabled()).map(|defined| &defined.schedule)
+    }
+
+    fn are_jobs_disabled(&self) -> bool {
+        let mut hosts = self.members(self.name).peekable();
+        hosts.peek().is_some() && hosts.all(|(_, here)| here.declaration.declines_jobs)
+    }
+
+    /// The job's records in all services of its application, because a push can move a job to another service.
+    fn job_records(&self, job: &JobName) -> impl Iterator<Item = &'a Job> {
+        let own = self.service.last_completed();
+        let related = self.all.iter().filter(move |(name, service)| {
+            *name == self.name
+                || own.zip(service.last_completed()).is_some_and(|(own, other)| are_related(own, other))
+        });
+        related.filter_map(move |(_, service)| service.jobs.get(job).map(AsRef::as_ref))
+    }
+
+    pub(crate) fn job_handled_until(&self, job: &JobName) -> WallTime {
+        self.job_records(job).map(|record| record.handled_until).max().unwrap_or_default()
+    }
+
+    /// Whether the job may start on any host. Returns its release.
+    pub(crate) fn check_job(&self, job: &JobName) -> Result<&'a Release, JobWait> {
+        let service = self.service;
+        if let Some(run) = self.job_records(job).find_map(Job::running) {
+            return Err(JobWait::Running(run.host.clone()));
+        }
+        let release = self.job_definition(job).and(service.last_completed()).ok_or(JobWait::Undefined)?;
+        let is_rolling_back = service.active().is_some_and(|active| active.kind == RolloutKind::Rollback);
+        if self.are_jobs_disabled() {
+            Err(JobWait::Disabled)
+        } else if let Some(host) = service.unreported_job_hosts.first() {
+            Err(JobWait::Unreported(host.clone()))
+        } else if service.stopped.is_some() {
+            Err(JobWait::Stopped)
+        } else if self.is_in_downtime() {
+            Err(JobWait::Downtime)
+        } else if self.may_be_migrating() {
+            Err(JobWait::Migration)
+        } else if !service.fits(release) {
+            Err(JobWait::Schema)
+        } else if is_rolling_back || service.quarantine.contains_key(&release.id) {
+            Err(JobWait::RolledBack)
+        } else {
+            Ok(release)
+        }
+    }
+
+    /// The service's own downtime counts until its rollout ends, because only then do jobs get the new release.
+    fn is_in_downtime(&self) -> bool {
+        let own = self.service.active().map(|active| self.companions(active)).unwrap_or_default();
+        let mut partners = self.sharing().filter_map(|(_, service)| service.active());
+        own.iter().any(|rollout| rollout.downtime.stopped)
+            || partners.any(|rollout| rollout.downtime.stopped && rollout.phase == RolloutPhase::Migrating)
+    }
+
+    fn may_be_migrating(&self) -> bool {
+        self.sharing().any(|(_, service)| {
+            let target = service.active().and_then(|active| active.target.as_ref());
+            let record = target.and_then(|target| service.migrations.get(&target.id));
+            service.migration_lock.is_some()
+                || record.is_some_and(|known| matches!(known.fleet, MigrationState::Unknown { .. }))
+        })
+    }
+
+    fn can_run_jobs(&self, host: &HostId, here: &HostService, release: &Release) -> bool {
+        !here.declaration.declines_jobs
+            && !here.is_out()
+            && here.excluded.is_none()
+            && here.parked.is_none()
+            && self.service.is_staged(host, here, release)
+    }
+
+    /// Prefers the host of the last run, because persistent folders are per host.
+    pub(crate) fn choose_job_host(
+        &self,
+        job: &JobName,
+        is_allowed: impl Fn(&HostId) -> bool,
+    ) -> Result<&'a HostId, JobWait> {
+        let release = self.check_job(job)?;
+        let last = self.service.jobs.get(job).and_then(|record| record.last.as_ref());
+        let rank = |host: &HostId| match last.filter(|last| last.host == *host) {
+            Some(last) if matches!(last.end, JobEnd::NotStarted { .. }) => 2,
+            Some(_) => 0,
+            None => 1,
+        };
+        self.members(self.name)
+            .filter(|(host, here)| is_allowed(host) && self.can_run_jobs(host, here, release))
+            .min_by_key(|(host, here)| (rank(host), here.current_id() != Some(&release.id)))
+            .map(|(host, _)| host)
+            .ok_or(JobWait::NoHost)
+    }
+
+    /// Whether a granted run may start.
+    pub(crate) fn check_job_start(&self, run: &JobRun) -> Result<(), Refusal> {
+        self.choose_job_host(&run.job, |host| *host == run.host)?;
+        if self.service.last_completed() != Some(&run.release) {
+            return Err(Refusal::NotNow("the release has changed since the grant".into()));
+        }
+        let JobTrigger::Due(due) = run.trigger else { return Ok(()) };
+        let in_effect = self.service.jobs.get(&run.job).and_then(|record| record.schedule.as_ref());
+        if due <= self.job_handled_until(&run.job) || in_effect != self.wanted_schedule(&run.job) {
+            return Err(Refusal::NotNow("the job is not due at that time".into()));
+        }
+        Ok(())
+    }
+
+    /// Fails if the service may be running a job that matches `blocks`.
+    pub(in crate::fleet) fn check_no_jobs(
+        &self,
+        (name, service): Named<'_>,
+        blocks: impl Fn(&JobRun) -> bool,
+    ) -> Result<(), Obstacle> {
+        let Some(run) = service.jobs.values().filter_map(|job| job.running()).find(|run| blocks(run)) else {
+            return Ok(());
+        };
+        let mut declared = self.hosts.get(&run.host).into_iter().flat_map(|host| host.services.values());
+        let is_silent = declared.any(|here| here.availability == Availability::Unknown);
+        let service = name.clone();
+        let job = run.job.clone();
+        let host = run.host.clone();
+        Err(if is_silent {
+            Obstacle::JobHostSilent { service, job, host }
+        } else {
+            Obstacle::JobRunning { service, job, host, run: run.id() }
+        })
+    }
+
+    /// Fails unless all of the service's jobs are known to have ended.
+    pub(in crate::fleet) fn check_jobs_ended(
+        &self,
+        named @ (name, service): Named<'_>,
+    ) -> Result<(), Obstacle> {
+        if let Some(host) = service.unreported_job_hosts.first() {
+            return Err(Obstacle::JobsUnreported { service: name.clone(), host: host.clone() });
+        }
+        self.check_no_jobs(named, |_| true)
+    }
+}
+
+/// Whether two releases belong to one application: they have the same name, or define a common service.
+fn are_related(one: &Release, other: &Release) -> bool {
+    one.application().is_some_and(|name| other.application() == Some(name))
+        || one.services().any(|service| other.services().any(|it| it.name == service.name))
+}

@@ -1,0 +1,322 @@
+//! Scheduled jobs, with their planner. A schedule here is a period in minutes.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::*;
+use crate::{
+    JobName, Schema, Timestamp,
+    definition::{Definition, JobDefinition, Schedule},
+    planner::{
+        Sightings,
+        jobs::{DueTimes, JobPlan, JobPlanner},
+        plan,
+    },
+};
+
+fn mail() -> JobName {
+    "mail".parse().unwrap()
+}
+
+fn minute(number: u64) -> WallTime {
+    WallTime(number * 60_000)
+}
+
+fn every(minutes: u64) -> Schedule {
+    Schedule { cron: minutes.to_string(), zone: "UTC".into() }
+}
+
+fn calendar(schedule: &Schedule, at: WallTime) -> Result<DueTimes, String> {
+    let period = minute(schedule.cron.parse().map_err(|_| "no number")?).0;
+    let latest = at.0 - at.0 % period;
+    Ok(DueTimes { latest: Some(WallTime(latest)), next: Some(WallTime(latest + period)) })
+}
+
+fn with_job(name: &str, period: u64) -> Release {
+    let job = JobDefinition {
+        name: mail(),
+        line: 1,
+        service: web(),
+        command: vec!["bin/mail".into()],
+        schedule: every(period),
+        timeout: Duration::from_secs(3600),
+    };
+    let definition = Definition { jobs: vec![job], ..Definition::default() };
+    Release { definition: Some(definition.into()), ..release(name) }
+}
+
+/// Sample commands for the golden file.
+pub(super) fn sample_acts() -> Vec<Act> {
+    let fence = Fence { incarnation: Incarnation(0), revision: Revision(7) };
+    let run = JobRun {
+        fence,
+        host: h(1),
+        job: mail(),
+        release: with_job("b", 10),
+        trigger: JobTrigger::Due(minute(1)),
+        granted_at: minute(2),
+        started: true,
+    };
+    let steps = [
+        JobStep::Reschedule { schedule: Some(every(10)), now: minute(1) },
+        JobStep::Grant { host: h(1), due: minute(1), now: minute(2) },
+        JobStep::Revoke { fence },
+        JobStep::Skip { due: minute(1) },
+        JobStep::Forget,
+    ];
+    let reports = [
+        JobReport::Start { job: mail(), fence },
+        JobReport::Ended { job: mail(), fence, end: JobEnd::TimedOut, duration: Duration::from_secs(1) },
+        JobReport::Running(vec![run]),
+    ];
+    let requests = [run_now(), Request::BreakGrant { lock: Lock::Job(mail()), fence }];
+    let mut acts = Vec::from(steps.map(|step| Act::Job { service: web(), job: mail(), step }));
+    acts.extend(reports.map(|report| Act::Report {
+        host: h(1),
+        service: web(),
+        report: Report::Job(report),
+    }));
+    acts.extend(requests.map(|request| Act::Ask { service: web(), by: by("because"), request }));
+    acts
+}
+
+fn run_now() -> Request {
+    Request::RunJob { job: mail(), host: None }
+}
+
+fn stage(lab: &mut Lab, release: Release, downtime: bool) -> RolloutId {
+    let name = release.id.to_string();
+    let options = PushOptions { downtime, ..PushOptions::default() };
+    lab.ask(Request::Push { release, policy: None, provenance: Provenance::default(), options });
+    lab.stages(&name);
+    let rollout = lab.active();
+    lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+    rollout
+}
+
+/// Two hosts with a job that is due every ten minutes, deployed at minute 5.
+fn scheduled() -> Lab {
+    let mut lab = Lab::newest(2);
+    stage(&mut lab, with_job("b", 10), false);
+    lab.finishes();
+    assert_eq!(tick(&mut lab, 5), None);
+    lab
+}
+
+/// The job has been running on h1 since minute 10.
+fn running() -> (Lab, JobRun) {
+    let mut lab = scheduled();
+    let run = tick(&mut lab, 10).unwrap();
+    assert_eq!(start(&mut lab, &run), Reply::Done);
+    (lab, run)
+}
+
+fn plan_jobs(lab: &Lab, leader_clock: u64, voter_clock: u64) -> JobPlan {
+    let now = Timestamp(0);
+    let mut sightings = Sightings::new(Duration::from_secs(30), now);
+    sightings.set_voters(h(1), [h(1), h(2)].into());
+    sightings.hear(&h(1), now);
+    sightings.hear(&h(2), now);
+    sightings.record_clock(&h(2), minute(voter_clock), now);
+    let holds = plan(&lab.fleet, &sightings, now).holds;
+    let planner = JobPlanner {
+        fleet: &lab.fleet,
+        sightings: &sightings,
+        holds: holds.iter().map(|(hold, _)| hold).collect(),
+        now,
+        wall: minute(leader_clock),
+        calendar: &calendar,
+    };
+    planner.plan()
+}
+
+/// Applies the leader's steps at this minute. Returns the grant that waits for its start.
+fn tick(lab: &mut Lab, at: u64) -> Option<JobRun> {
+    while let Some(act) = plan_jobs(lab, at, at).acts.pop() {
+        let reply = lab.apply(act);
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+    }
+    lab.service().jobs.get(&mail())?.lock.clone().filter(|run| !run.started)
+}
+
+fn wait(lab: &Lab, at: u64) -> Option<JobWait> {
+    plan_jobs(lab, at, at).outlooks[&(web(), mail())].wait.clone()
+}
+
+fn report(lab: &mut Lab, host: &HostId, report: JobReport) -> Reply {
+    lab.apply(Act::Report { host: host.clone(), service: web(), report: Report::Job(report) })
+}
+
+fn start(lab: &mut Lab, run: &JobRun) -> Reply {
+    report(lab, &run.host, JobReport::Start { job: mail(), fence: run.fence })
+}
+
+fn succeed(lab: &mut Lab, run: &JobRun, minutes: u64) {
+    let duration = Duration::from_secs(minutes * 60);
+    let ended = JobReport::Ended { job: mail(), fence: run.fence, end: JobEnd::Succeeded, duration };
+    assert_eq!(report(lab, &run.host, ended), Reply::Done);
+}
+
+#[test]
+fn due_time_starts_once() {
+    let (mut lab, run) = running();
+    assert_refused(&start(&mut lab, &run), "not now");
+    succeed(&mut lab, &run, 1);
+    for at in [11, 3, 10] {
+        assert_eq!(tick(&mut lab, at), None, "minute {at}");
+    }
+    let step = JobStep::Grant { host: h(2), due: minute(10), now: minute(10) };
+    assert_refused(&lab.apply(Act::Job { service: web(), job: mail(), step }), "not now");
+    assert_eq!(lab.service().jobs[&mail()].last_success, Some(minute(11)));
+}
+
+#[test]
+fn due_time_during_a_run_is_skipped() {
+    let (mut lab, run) = running();
+    assert_eq!(tick(&mut lab, 20), None);
+    assert_refused(&lab.ask(run_now()), "not now");
+    succeed(&mut lab, &run, 12);
+    assert_eq!(tick(&mut lab, 22), None);
+    assert_eq!(lab.service().jobs[&mail()].last_skipped, Some(minute(20)));
+    assert!(tick(&mut lab, 30).is_some());
+}
+
+#[test]
+fn only_the_latest_missed_time_runs() {
+    let (mut lab, run) = running();
+    succeed(&mut lab, &run, 1);
+    assert_eq!(tick(&mut lab, 95).unwrap().trigger, JobTrigger::Due(minute(90)));
+}
+
+#[test]
+fn unstarted_grant_moves_off_a_silent_host() {
+    let mut lab = scheduled();
+    let first = tick(&mut lab, 10).unwrap();
+    lab.silent(1);
+    let second = tick(&mut lab, 11).unwrap();
+    assert_eq!((&second.host, &second.trigger), (&h(2), &first.trigger));
+    assert_refused(&start(&mut lab, &first), "not now");
+}
+
+#[test]
+fn lost_host_keeps_the_lock_until_it_is_broken_or_departs() {
+    let (mut lab, run) = running();
+    lab.silent(1);
+    assert_eq!(tick(&mut lab, 500), None);
+    let mut departed = lab.clone();
+    departed.terminate(1);
+    lab.ask(Request::BreakGrant { lock: Lock::Job(mail()), fence: run.fence });
+    for mut lab in [lab, departed] {
+        assert_eq!(tick(&mut lab, 500).unwrap().host, h(2));
+    }
+}
+
+#[test]
+fn changed_schedule_starts_from_now() {
+    let mut lab = scheduled();
+    stage(&mut lab, with_job("c", 7), false);
+    lab.finishes();
+    assert_eq!(tick(&mut lab, 8), None);
+    assert_eq!(tick(&mut lab, 14).unwrap().release.id, id("c"));
+}
+
+#[test]
+fn leader_with_a_wrong_clock_grants_nothing() {
+    let plan = plan_jobs(&scheduled(), 600, 6);
+    assert_eq!(plan.acts, []);
+    assert_eq!(plan.outlooks[&(web(), mail())].wait, Some(JobWait::Clock));
+}
+
+#[test]
+fn enabling_jobs_runs_no_missed_time() {
+    let mut lab = scheduled();
+    for host in [1, 2] {
+        let mut opted_out = enrolment(host, &format!("state-{host}"));
+        opted_out.declares.get_mut(&web()).unwrap().declines_jobs = true;
+        lab.apply(Act::Enrol(opted_out));
+    }
+    assert_eq!(tick(&mut lab, 10), None);
+    assert_eq!(wait(&lab, 10), Some(JobWait::Disabled));
+    lab.enrol(2);
+    assert_eq!(tick(&mut lab, 15), None);
+    assert_eq!(tick(&mut lab, 20).unwrap().host, h(2));
+}
+
+#[test]
+fn migration_and_stop_refuse_a_granted_start() {
+    let mut lab = scheduled();
+    let run = tick(&mut lab, 10).unwrap();
+    let mut stopped = lab.clone();
+    stopped.ask(Request::Stop);
+    assert_eq!(start(&mut stopped, &run), Reply::Refused(JobWait::Stopped.into()));
+    stage(&mut lab, with_job("m", 10), false);
+    lab.grant_migration(2, "m").unwrap();
+    assert_eq!(start(&mut lab, &run), Reply::Refused(JobWait::Migration.into()));
+    lab.migration_ended(2, MigrationEnd::Succeeded);
+    assert_eq!(start(&mut lab, &run), Reply::Done);
+}
+
+#[test]
+fn downtime_waits_for_a_running_job() {
+    let (mut lab, run) = running();
+    let rollout = stage(&mut lab, with_job("m", 10), true);
+    let stop = Step::StopHost { rollout, host: h(2) };
+    assert!(lab.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1"));
+    succeed(&mut lab, &run, 1);
+    lab.step(stop).unwrap();
+    assert_eq!(wait(&lab, 20), Some(JobWait::Downtime));
+}
+
+#[test]
+fn rise_of_the_floor_waits_for_a_running_job() {
+    let schema = |generation, tolerates| Some(Schema { generation, tolerates, ..Schema::default() });
+    let (mut lab, run) = running();
+    stage(&mut lab, Release { schema: schema(1, 0), ..with_job("c", 10) }, false);
+    lab.finishes();
+    stage(&mut lab, Release { schema: schema(2, 1), ..with_job("m", 10) }, false);
+    assert!(lab.grant_migration(2, "m").unwrap_err().to_string().contains("the job mail"));
+    succeed(&mut lab, &run, 1);
+    lab.grant_migration(2, "m").unwrap();
+}
+
+#[test]
+fn rollback_removes_the_job_without_waiting() {
+    let (mut lab, run) = running();
+    lab.ask(Request::Rollback);
+    lab.stages("a");
+    lab.step(Step::EndStaging { rollout: lab.active(), dropped: Vec::new() }).unwrap();
+    lab.finishes();
+    succeed(&mut lab, &run, 1);
+    assert_eq!(tick(&mut lab, 20), None);
+    tick(&mut lab, 2000);
+    assert!(lab.service().jobs.is_empty());
+}
+
+#[test]
+fn recovery_starts_from_now_and_learns_of_lost_grants() {
+    let (_, lost) = running();
+    let mut lab = scheduled();
+    let from = Predecessor { cluster: "c1".parse().unwrap(), last: Revision(1), host: h(2), by: by("fire") };
+    lab.fleet.rebuild(RebuildParams {
+        from,
+        newest: Incarnation(0),
+        drawn: 1,
+        gone: BTreeSet::new(),
+        at: minute(25),
+    });
+    lab.availability(2, Availability::In, Cause::Surroundings);
+    report(&mut lab, &h(2), JobReport::Running(Vec::new()));
+    assert_eq!(wait(&lab, 25), Some(JobWait::Unreported(h(1))));
+    report(&mut lab, &h(1), JobReport::Running(vec![lost.clone()]));
+    assert_eq!(wait(&lab, 25), Some(JobWait::Running(h(1))));
+    succeed(&mut lab, &lost, 1);
+    assert_eq!(tick(&mut lab, 25), None);
+    assert!(tick(&mut lab, 30).is_some());
+}
+
+#[test]
+fn job_commands_need_level_5() {
+    let lab = Lab::serving(1);
+    for act in sample_acts() {
+        assert!(lab.fleet.check_readable(&act).unwrap_err().to_string().contains("fleet level 5"));
+    }
+}

@@ -1,0 +1,40 @@
+//! A host's notice about a service that has left its configuration. Notices travel as text, so the agent and the CLI
+//! share this wording.
+
+use crate::HostId;
+
+/// Older agents use this phrase too.
+const MARKER: &str = ", which is not in its configuration";
+
+/// `pid` is a process of the service, if it still runs.
+#[must_use]
+pub fn text(service: &str, host: &HostId, pid: Option<u32>) -> String {
+    let remove = format!("`deployinator remove {service} --host {host}`");
+    match pid {
+        Some(pid) => format!(
+            "still runs service {service} (pid {pid}){MARKER}. To keep or drain it, add it \
+             again and reload. To stop it at once and delete it: {remove}"
+        ),
+        None => format!("has files of service {service}{MARKER}. To delete them: {remove}"),
+    }
+}
+
+/// The service that `notice` is about. `None` for any other notice.
+#[must_use]
+pub fn service(notice: &str) -> Option<&str> {
+    let (subject, _) = notice.split_once(MARKER)?;
+    subject.split(' ').skip_while(|word| *word != "service").nth(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_notice_names_a_service() {
+        for pid in [None, Some(7)] {
+            assert_eq!(service(&text("blog", &"h1".parse().unwrap(), pid)), Some("blog"));
+        }
+        assert_eq!(service("has yet to delete the removed service blog: it is unreachable"), None);
+    }
+}

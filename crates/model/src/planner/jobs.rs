@@ -1,0 +1,177 @@
+//! Decides which jobs are due, and on which hosts they run.
+//!
+//! This is the only plan that depends on the wall clock, so the leader makes it apart from [`plan`](super::plan).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Hold, ServicePlanner, Sightings, Why};
+use crate::{
+    HostId, JobName, ServiceName, Timestamp,
+    definition::Schedule,
+    fleet::{Act, Fleet, Job, JobStep, JobWait, Obstacle, View},
+    time::WallTime,
+};
+
+/// Clocks that differ by more than this count as wrong.
+pub const MAX_CLOCK_SKEW_MS: u64 = 120_000;
+/// A removed job's record is kept this long, so that it cannot repeat a due time if a push brings it back.
+const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The due times around a moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DueTimes {
+    /// The latest at or before that moment.
+    pub latest: Option<WallTime>,
+    /// The first after it.
+    pub next: Option<WallTime>,
+}
+
+/// Reads a schedule at a moment. Cron's syntax and the time zones are outside the model.
+pub type Calendar<'a> = &'a dyn Fn(&Schedule, WallTime) -> Result<DueTimes, String>;
+
+/// The inputs for planning jobs.
+pub struct JobPlanner<'a> {
+    pub fleet: &'a Fleet,
+    pub sightings: &'a Sightings,
+    /// The holds of the last plan.
+    pub holds: Vec<&'a Hold>,
+    pub now: Timestamp,
+    pub wall: WallTime,
+    pub calendar: Calendar<'a>,
+}
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct JobPlan {
+    pub acts: Vec<Act>,
+    pub outlooks: BTreeMap<(ServiceName, JobName), JobOutlook>,
+}
+
+/// When a job will run, for `status`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct JobOutlook {
+    /// In the past if a due time is waiting to start.
+    pub next: Option<WallTime>,
+    /// Why the job could not start now, whether or not it is due.
+    pub wait: Option<JobWait>,
+}
+
+impl JobPlanner<'_> {
+    #[must_use]
+    pub fn plan(&self) -> JobPlan {
+        let mut plan = JobPlan::default();
+        for (name, service) in &self.fleet.services {
+            let defined = self.fleet.defined_jobs(name).map(|job| &job.name);
+            for job in defined.chain(service.jobs.keys()).collect::<BTreeSet<_>>() {
+                let view = self.fleet.view(name, service);
+                let record = service.jobs.get(job).cloned().unwrap_or_default();
+                let outlook = self.outlook(&view, job, &record);
+                if let Some(step) = self.step(&view, job, &record, &outlook) {
+                    plan.acts.push(Act::Job { service: name.clone(), job: job.clone(), step });
+                }
+                plan.outlooks.insert((name.clone(), job.clone()), outlook);
+            }
+        }
+        plan
+    }
+
+    fn outlook(&self, view: &View<'_>, job: &JobName, record: &Job) -> JobOutlook {
+        let wait = self.choose_host(view, job).err();
+        let Some(schedule) = view.wanted_schedule(job) else { return JobOutlook { next: None, wait } };
+        let handled_until = view.job_handled_until(job);
+        match (self.calendar)(schedule, self.wall.max(handled_until)) {
+            Ok(times) => {
+                let can_be_due = record.schedule.as_ref() == Some(schedule) && record.running().is_none();
+                let due = times.latest.filter(|latest| can_be_due && *latest > handled_until);
+                JobOutlook { next: due.or(times.next), wait }
+            }
+            Err(reason) => JobOutlook { next: None, wait: Some(JobWait::Unreadable(reason)) },
+        }
+    }
+
+    fn step(&self, view: &View<'_>, job: &JobName, record: &Job, outlook: &JobOutlook) -> Option<JobStep> {
+        if let Some(run) = record.lock.as_ref().filter(|run| !run.started) {
+            return view.check_job_start(run).is_err().then_some(JobStep::Revoke { fence: run.fence });
+        }
+        if !self.is_clock_confirmed() {
+            return None;
+        }
+        let schedule = view.wanted_schedule(job);
+        if record.schedule.as_ref() != schedule {
+            return Some(JobStep::Reschedule { schedule: schedule.cloned(), now: self.wall });
+        }
+        if outlook.wait == Some(JobWait::Undefined) {
+            return (self.wall.0.saturating_sub(record.handled_until.0) > RETENTION_MS)
+                .then_some(JobStep::Forget);
+        }
+        let due = outlook.next.filter(|next| *next <= self.wall)?;
+        // This is decided after the run: while its host is silent, the job may long have ended.
+        if record.last.as_ref().is_some_and(|last| due > last.began && due < last.ended) {
+            return Some(JobStep::Skip { due });
+        }
+        let host = self.choose_host(view, job).ok()?.clone();
+        Some(JobStep::Grant { host, due, now: self.wall })
+    }
+
+    fn choose_host<'v>(&self, view: &View<'v>, job: &JobName) -> Result<&'v HostId, JobWait> {
+        // A new leader has not heard from all hosts yet. If this one is down, its grant is revoked.
+        let host = view.choose_job_host(job, |host| !self.sightings.is_silent(host, self.now))?;
+        if !self.is_clock_confirmed() {
+            Err(JobWait::Clock)
+        } else if view.job_handled_until(job).0.saturating_sub(self.wall.0) > MAX_CLOCK_SKEW_MS {
+            Err(JobWait::ClockWasAhead)
+        } else if self.is_database_waiting(view) {
+            Err(JobWait::DatabaseFirst)
+        } else {
+            Ok(host)
+        }
+    }
+
+    /// Jobs that overlap each other could otherwise hold a schema change forever. One that a gate or a freeze holds
+    /// anyway has no priority.
+    fn is_database_waiting(&self, view: &View<'_>) -> bool {
+        let is_gated = |hold: &Hold| {
+            let mut gates = self.holds.iter().filter(|other| matches!(other.why, Why::Gate { .. }));
+            gates.any(|gate| gate.service == hold.service && gate.rollout == hold.rollout)
+        };
+        self.holds.iter().any(|hold| match &hold.why {
+            Why::Blocked { obstacle: Obstacle::JobRunning { service, .. } } if !is_gated(hold) => {
+                view.sharing().any(|(name, _)| name == service || *name == hold.service)
+            }
+            _ => false,
+        })
+    }
+
+    /// A leader whose clock is ahead would use up future due times.
+    fn is_clock_confirmed(&self) -> bool {
+        let voters = self.sightings.voters();
+        let agrees = |voter: &&HostId| {
+            let clock = self.sightings.clock_of(voter, self.now);
+            self.sightings.is_leader(voter)
+                || clock.is_some_and(|it| it.0.abs_diff(self.wall.0) <= MAX_CLOCK_SKEW_MS)
+        };
+        voters.iter().filter(agrees).count() > voters.len() / 2
+    }
+}
+
+impl ServicePlanner<'_> {
+    /// Records a hold for each silent host that keeps a job from starting.
+    pub(super) fn hold_lost_jobs(&mut self) {
+        let service = self.service;
+        for run in service.jobs.values().filter_map(|job| job.running()) {
+            if self.is_silent(&run.host) {
+                let obstacle = Obstacle::JobHostSilent {
+                    service: self.name.clone(),
+                    job: run.job.clone(),
+                    host: run.host.clone(),
+                };
+                self.hold(None, Why::Blocked { obstacle });
+            }
+        }
+        for host in &service.unreported_job_hosts {
+            if self.is_silent(host) {
+                let obstacle = Obstacle::JobsUnreported { service: self.name.clone(), host: host.clone() };
+                self.hold(None, Why::Blocked { obstacle });
+            }
+        }
+    }
+}
