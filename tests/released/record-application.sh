@@ -1,6 +1,6 @@
 #!/bin/sh
 # Records two services from a deployinator.toml, with writable and persistent folders, and applied and staged secrets.
-# `tests/tests/released/application.rs` replays it.
+# `tests/tests/cluster/compatibility/released/application.rs` replays it.
 #
 #   tests/released/record-application.sh PROGRAMS tests/released/COMMIT NET
 set -eu

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Records a frozen fleet with uploads, a schema floor, a pending contract, a half-approved rollout, bans, undelivered
-# notifications and check responders. `tests/tests/released/gated.rs` replays it. Needs curl.
+# notifications and check responders. `tests/tests/cluster/compatibility/released/gated.rs` replays it. Needs curl.
 #
 #   tests/released/record-gated.sh PROGRAMS tests/released/COMMIT NET
 # shellcheck disable=SC2016 # Variables in the releases' scripts are expanded when those run.

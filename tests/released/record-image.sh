@@ -1,6 +1,6 @@
 #!/bin/sh
 # Records a host that has run two container images. Needs root, runc and an x86-64 machine with a merged /usr.
-# `tests/tests/released/image.rs` replays it without runc, and `tests/tests/images/released.rs` with it.
+# `tests/tests/cluster/compatibility/released/image.rs` replays it without runc, and `tests/tests/images/released.rs` with it.
 #
 #   tests/released/record-image.sh PROGRAMS tests/released/COMMIT NET
 set -eu

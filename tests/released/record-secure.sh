@@ -1,6 +1,6 @@
 #!/bin/sh
 # Records a fleet with certificates, keys proven by AWS, signed releases and a held socket, in the middle of an overlap.
-# `tests/tests/released/secure.rs` replays it. Needs curl and ssh-keygen.
+# `tests/tests/cluster/compatibility/released/secure.rs` replays it. Needs curl and ssh-keygen.
 #
 #   tests/released/record-secure.sh PROGRAMS tests/released/COMMIT NET
 # shellcheck disable=SC2016 # Variables in the releases' scripts are expanded when those run.

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Records the files that `setup` writes on a host and on the user's machine. `tests/tests/released/setup.rs` replays it.
+# Records the files that `setup` writes on a host and on the user's machine. `tests/tests/cluster/compatibility/released/setup.rs` replays it.
 #
 #   tests/released/record-setup.sh PROGRAMS tests/released/COMMIT NET
 set -eu

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Records the files of `setup --domain` and `people`. Bob has joined, Cat has an invitation, and Eve was removed.
-# `tests/tests/released/site.rs` replays it.
+# `tests/tests/cluster/compatibility/released/site.rs` replays it.
 #
 #   tests/released/record-site.sh PROGRAMS tests/released/COMMIT NET
 set -eu

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Records a host after two system releases. `tests/tests/released/system.rs` replays it. Needs user namespaces.
+# Records a host after two system releases. `tests/tests/cluster/compatibility/released/system.rs` replays it. Needs user namespaces.
 #
 #   tests/released/record-system.sh PROGRAMS tests/released/COMMIT NET
 set -eu

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Records a plaintext fleet of a release, and the JSON answers to commands.txt. `tests/tests/released.rs` replays both.
+# Records a plaintext fleet of a release, and the JSON answers to commands.txt. `tests/tests/cluster/compatibility/released.rs` replays both.
 #
 #   tests/released/record.sh PROGRAMS tests/released/COMMIT NET
 # shellcheck disable=SC2016 # Variables in the releases' scripts are expanded when those run.

@@ -1,6 +1,6 @@
 //! Starts the images that `tests/released/record-image.sh` has recorded.
 
-#[path = "../released/recording.rs"]
+#[path = "../cluster/compatibility/released/recording.rs"]
 mod recording;
 
 use std::{env::consts::ARCH, fs, path::Path};

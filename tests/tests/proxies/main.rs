@@ -23,7 +23,7 @@ mod example;
 mod misconfigured;
 mod nginx_target;
 mod proxy;
-#[path = "../notifications/receiver.rs"]
+#[path = "../cluster/observability/notifications/receiver.rs"]
 #[allow(dead_code, reason = "the cluster tests use the rest")]
 mod receiver;
 mod rollouts;

@@ -14,7 +14,7 @@ const USER_FACING_CRATES: [&str; 17] = [
     "config",
     "adapters/dirstore",
     "host",
-    "util/manifest",
+    "manifest",
     "model",
     "adapters/nixstore",
     "ports",

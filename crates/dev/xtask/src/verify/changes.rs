@@ -112,8 +112,12 @@ mod tests {
             ("tests", "tests"),
         ];
         let crates = crates.map(|(name, folder)| (name.to_owned(), PathBuf::from(folder))).into();
-        let files =
-            ["README.md", "proto/a.proto", "crates/adapters/nixstore/src/lib.rs", "tests/tests/logs.rs"];
+        let files = [
+            "README.md",
+            "proto/a.proto",
+            "crates/adapters/nixstore/src/lib.rs",
+            "tests/tests/cluster/observability/logs.rs",
+        ];
         let changes = Changes::new("/r".as_ref(), files.into_iter(), crates);
         assert_eq!(changes.packages().collect::<Vec<_>>(), ["api", "nixstore", "tests"]);
         let selects = |program, folder: &str, name| {

@@ -125,7 +125,7 @@ pub(super) const STEPS: &[Step] = &[
                 "crates/agent/src/membership/",
                 "crates/agent/src/grpc/listener",
                 "crates/dev/bench/",
-                "tests/tests/faults_",
+                "tests/tests/cluster/faults/",
             ],
         },
         run: |shell, run| testing::check(shell, run, Group::Stress),

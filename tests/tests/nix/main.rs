@@ -1,14 +1,14 @@
 //! Releases that are Nix store paths, through real agents and Nix itself. `cargo xtask nix` runs this, after `cargo xtask setup nix`.
 
-#[path = "../../crates/adapters/nixstore/tests/real/caches.rs"]
+#[path = "../../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
-mod nix_elixir;
-mod nix_uploads;
-#[path = "../../crates/adapters/nixstore/tests/real/nixery.rs"]
+mod elixir;
+#[path = "../../../crates/adapters/nixstore/tests/real/nixery.rs"]
 #[allow(dead_code)]
 mod nixery;
 mod nixos;
+mod uploads;
 
 use std::{collections::BTreeSet, fs, ops::Deref};
 

@@ -99,7 +99,7 @@ async fn first_name_asks_or_warns() -> Result<()> {
     Project::new(&stage, "unnamed", "")?.deploy().await?;
     let shop = Project::new(&stage, "shop", "name = 'shop'")?;
     let push = format!("push {}", stage.dir().join("shop").display());
-    assert_eq!(crate::data::decline(&stage, &push, false).await?, Some(5));
+    assert_eq!(crate::applications::data::decline(&stage, &push, false).await?, Some(5));
     shop.expect("push .", 0, &["one has a release without an application name"]).await.map(drop)
 }
 

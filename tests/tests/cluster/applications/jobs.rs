@@ -13,7 +13,7 @@ use serde_json::Value;
 use tests::{OneDaemon, Stage, done, ends_with, goes_over, says, signal, within};
 use tokio::time::{sleep, timeout};
 
-use crate::notifications::receiver::Receiver;
+use crate::observability::notifications::receiver::Receiver;
 
 const RARELY: &str = "schedule = '0 0 29 2 *'";
 const EVERY_MINUTE: &str = "schedule = '* * * * *'";

@@ -8,8 +8,8 @@ use tests::{OneDaemon, Stage, code_block, code_blocks, done, ends_with, says};
 
 use super::fixture::{hosts_on, push, start};
 
-const GUIDE: &str = include_str!("../../../docs/examples/gates-and-alarms.md");
-const EXAMPLE: &str = include_str!("../../../docs/examples/nixos-from-a-channel.md");
+const GUIDE: &str = include_str!("../../../../../docs/examples/gates-and-alarms.md");
+const EXAMPLE: &str = include_str!("../../../../../docs/examples/nixos-from-a-channel.md");
 
 async fn restart_at(stage: &mut Stage, utc: &str) -> Result<()> {
     stage.fleet.stop(0).await?;

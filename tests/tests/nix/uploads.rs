@@ -11,7 +11,7 @@ use crate::{
     nixery::{Nixery, Recipe},
 };
 
-const PAGE: &str = include_str!("../../docs/examples/nix-without-ci.md");
+const PAGE: &str = include_str!("../../../docs/examples/nix-without-ci.md");
 
 fn block(language: &str) -> Result<&'static str> {
     let (_, rest) = PAGE.split_once(&format!("```{language}\n")).context("the start of a block")?;

@@ -13,7 +13,7 @@ use super::{
     cli::{self, expect, json, run},
     recorded, restored,
 };
-use crate::notifications::receiver::Receiver;
+use crate::observability::notifications::receiver::Receiver;
 
 const CHECK_PORT: u16 = 8079;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

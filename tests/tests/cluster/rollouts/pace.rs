@@ -184,7 +184,7 @@ async fn a_second_step_back_is_questioned_and_a_lost_target_refused() -> Result<
         stage.serve(&Recipe::good(&format!("r{number}"))).await?;
     }
     push(&stage, &Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") }, (1, "rolled back")).await?;
-    assert_eq!(crate::data::decline(&stage, "rollback", false).await?, Some(5));
+    assert_eq!(crate::applications::data::decline(&stage, "rollback", false).await?, Some(5));
 
     let copy = stage.fleet.agents[0].state.join("releases").join(&first.id);
     within("the host has deleted its copy", async || (!copy.exists()).then_some(())).await?;

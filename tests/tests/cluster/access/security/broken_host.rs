@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tests::{Stage, done, goes_over, show, within};
 use tls::Credentials;
 
-use crate::restore::{five_vote, names};
+use crate::recovery::from_backup::{five_vote, names};
 
 /// A `RestartRequest` for `web`, as it is encoded. A `PushRequest` has the source behind that.
 const RESTART: &[u8] = b"\n\x03web";

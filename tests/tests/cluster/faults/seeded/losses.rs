@@ -3,7 +3,7 @@
 use anyhow::Result;
 use tests::{Dice, Stage, says, seeded, with_own_mounts};
 
-use crate::small_fleets::fixture::Site;
+use crate::recovery::small_fleets::fixture::Site;
 
 const STEPS: usize = 3;
 

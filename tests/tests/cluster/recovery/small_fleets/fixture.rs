@@ -109,7 +109,7 @@ impl Site {
 
     pub(crate) async fn reboot(&mut self, host: usize) -> Result<()> {
         self.pids.remove(&host);
-        crate::reboots::shutdown::shut_down(&mut self.stage, host).await?;
+        crate::services::reboots::shutdown::shut_down(&mut self.stage, host).await?;
         self.power_on(host)
     }
 

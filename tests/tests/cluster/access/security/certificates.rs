@@ -7,7 +7,7 @@ use demo::trust;
 use tests::{OneDaemon, Stage, done, ends_with, within};
 
 use super::started;
-use crate::notifications::receiver::Receiver;
+use crate::observability::notifications::receiver::Receiver;
 
 fn using(folder: &Path) -> [(String, String); 1] {
     [("DEPLOYINATOR_TLS".into(), folder.display().to_string())]

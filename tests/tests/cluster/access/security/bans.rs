@@ -34,7 +34,7 @@ async fn key_of(stage: &Stage, who: &Environment) -> Result<String> {
 async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lifts_it_without_a_role()
 -> Result<()> {
     let stage = started(Stage::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
-    let (voters, followers) = crate::restore::five_vote(&stage, 0).await?;
+    let (voters, followers) = crate::recovery::from_backup::five_vote(&stage, 0).await?;
     let (voter, follower) = (voters[0], followers[0]);
     let (lost, new, guest) =
         (person(&stage, "ann", "lost")?, person(&stage, "ann", "new")?, person(&stage, "guest", "guest")?);

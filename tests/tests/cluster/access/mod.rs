@@ -1,0 +1,4 @@
+//! Authentication, roles and signatures.
+
+mod security;
+mod signatures;

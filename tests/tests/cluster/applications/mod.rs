@@ -1,0 +1,10 @@
+//! Applications: their definitions, data, secrets, commands and jobs.
+
+pub(crate) mod data;
+mod definitions;
+mod environment;
+mod jobs;
+mod projects;
+mod removal;
+mod runs;
+mod secrets;

@@ -1,0 +1,5 @@
+//! Compatibility with earlier releases.
+
+mod mixed_raft;
+mod released;
+mod upgrade;

@@ -1,0 +1,4 @@
+//! Migrations and the schema floor. The program `databases` tests them on PostgreSQL.
+
+mod migrations;
+mod schema;

@@ -1,0 +1,8 @@
+//! Status, logs, metrics and notifications.
+
+mod commits;
+mod condition;
+mod diagnosis;
+mod logs;
+mod metrics;
+pub(crate) mod notifications;

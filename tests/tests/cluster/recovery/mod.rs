@@ -1,0 +1,6 @@
+//! Recovery from lost voters and damaged logs.
+
+mod damaged_logs;
+pub(crate) mod from_backup;
+mod from_survivor;
+pub(crate) mod small_fleets;

@@ -1,0 +1,8 @@
+//! How releases reach hosts, and stay there.
+
+mod archives;
+mod channel;
+mod https;
+mod redirects;
+mod retention;
+mod uploads;
