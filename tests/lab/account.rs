@@ -22,9 +22,6 @@ pub(crate) struct Account {
 
 impl Account {
     /// Of the rollout that was pushed then, of which each host soaked for so long. The counters have been reset before it.
-    ///
-    /// # Errors
-    /// The accounts cannot be read.
     pub(crate) async fn of(lab: &Lab, pushed: SystemTime, soak: Duration) -> Result<Self> {
         let samples = lab.cloud.samples(WEB).await.context("read the samples")?;
         let marks = Mark::read(&lab.timeline()).context("read the service's own account")?;
@@ -49,7 +46,7 @@ impl Account {
 /// How long some target drained or was on its way into service.
 fn busy(samples: &[Sample]) -> Duration {
     let spans = samples.windows(2).filter_map(|pair| match pair {
-        [from, to] if 0 < from.draining + from.initial => Some(to.at_ms.saturating_sub(from.at_ms)),
+        [from, to] if from.draining + from.initial > 0 => Some(to.at_ms.saturating_sub(from.at_ms)),
         _ => None,
     });
     Duration::from_millis(spans.sum())

@@ -27,15 +27,13 @@ pub(crate) struct Builder {
 
 impl Builder {
     /// One with an empty store and a new key.
-    ///
-    /// # Errors
-    /// Nix is missing or fails.
     pub(crate) fn new(dir: &Path) -> Result<Self> {
         let dir = dir.join("builder");
         fs::create_dir_all(dir.join("nix/store")).context("make the builder's store")?;
         let programs = Programs::find()?;
         let mut builder = Self { dir, service: programs.service, public_key: String::new() };
-        let (secret, public) = (builder.dir.join("secret.key"), builder.dir.join("public.key"));
+        let secret = builder.dir.join("secret.key");
+        let public = builder.dir.join("public.key");
         builder.run(&format!(
             "nix-store --generate-binary-cache-key lab-1 {} {}",
             secret.display(),
@@ -46,9 +44,6 @@ impl Builder {
     }
 
     /// Builds a release; nobody else has it yet.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn build(&self, recipe: &Recipe) -> Result<String> {
         let runs = self.dir.join("migrations");
         let made = releases::write(&self.dir, recipe, &self.service, &runs).context("write a release")?;
@@ -56,42 +51,27 @@ impl Builder {
     }
 
     /// Builds what is in a folder, under this name.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn build_from(&self, name: &str, made: &Path) -> Result<String> {
         self.nix_build(&format!("-E '{}'", expression(name, made)))
     }
 
     /// Builds what these words of a shell tell `nix-build` to.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn nix_build(&self, words: &str) -> Result<String> {
         let path = self.run(&format!("nix-build --no-out-link {words}"))?;
         Ok(path.trim().to_owned())
     }
 
     /// Signs it, so that hosts take it.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn sign(&self, path: &str) -> Result<()> {
         self.run(&format!("nix store sign -k {}/secret.key -r {path}", self.dir.display())).map(drop)
     }
 
     /// Copies it to the cache.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn publish(&self, path: &str, cache: &Path) -> Result<()> {
         self.run(&format!("nix copy --to 'file://{}?compression=zstd' {path}", cache.display())).map(drop)
     }
 
     /// What it signs with.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub(crate) fn secret_key(&self) -> Result<Vec<u8>> {
         fs::read(self.secret_key_file()).context("read the secret key")
     }

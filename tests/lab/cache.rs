@@ -45,19 +45,19 @@ pub(crate) struct Cache {
 
 impl Cache {
     /// Serves `folder`.
-    ///
-    /// # Errors
-    /// The address cannot be listened on.
     pub(crate) async fn start(folder: &Path, address: SocketAddr) -> Result<Self> {
         std::fs::create_dir_all(folder).context("make the cache's folder")?;
         let listener = TcpListener::bind(address).await.context("listen as a binary cache")?;
         let url = format!("http://{}", listener.local_addr().context("its address")?);
-        let (manner, folder) = (Arc::new(Mutex::new(Manner::Lit)), folder.to_owned());
-        let (shared, files) = (manner.clone(), folder.clone());
+        let manner = Arc::new(Mutex::new(Manner::Lit));
+        let folder = folder.to_owned();
+        let shared = manner.clone();
+        let files = folder.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = stream.set_nodelay(true);
-                let (shared, files) = (shared.clone(), files.clone());
+                let shared = shared.clone();
+                let files = files.clone();
                 let answer = service_fn(move |request| answer(shared.clone(), files.clone(), request));
                 // Whoever ends a connection early is told so by it.
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer));

@@ -74,9 +74,6 @@ pub(crate) struct Lab {
 
 impl Lab {
     /// Sets up a cloud, with hosts that are off.
-    ///
-    /// # Errors
-    /// Something that it needs is missing.
     pub(crate) async fn set(layout: Layout) -> Result<Self> {
         let net = Net::new()?;
         let dir =
@@ -92,7 +89,8 @@ impl Lab {
         let cloud = server.control();
         let front = NewBalancer { name: "front".to_owned(), kind: layout.kind, ..NewBalancer::default() };
         cloud.make_balancer(&front).await?;
-        let (mut fronts, mut arns) = (BTreeMap::new(), BTreeMap::new());
+        let mut fronts = BTreeMap::new();
+        let mut arns = BTreeMap::new();
         for (port, service) in (FRONT..).zip(&layout.services) {
             let Some(group) = &service.group else { continue };
             let made = cloud.put_group(service.name, group).await.context("make a target group")?;
@@ -130,9 +128,6 @@ impl Lab {
     }
 
     /// Launches one more instance, and leaves it off.
-    ///
-    /// # Errors
-    /// A program fails.
     pub(crate) async fn launch(&mut self, mut make: Make) -> Result<usize> {
         let number = u8::try_from(self.hosts.len() + 1).context("too many hosts")?;
         make.environment.extend([
@@ -184,26 +179,17 @@ impl Lab {
     }
 
     /// Switches a host on, and starts its agent.
-    ///
-    /// # Errors
-    /// It does not come up.
     pub(crate) fn boot(&mut self, host: usize) -> Result<()> {
         self.hosts[host].switch_on()?;
         self.start_agent(host)
     }
 
     /// Starts the agent of a host that is on.
-    ///
-    /// # Errors
-    /// It runs.
     pub(crate) fn start_agent(&mut self, host: usize) -> Result<()> {
         self.hosts[host].start_agent(&self.programs.agent)
     }
 
     /// Boots all hosts, and waits until their agents have formed a cluster.
-    ///
-    /// # Errors
-    /// They do not.
     pub(crate) async fn form(&mut self) -> Result<()> {
         for host in 0..self.hosts.len() {
             self.boot(host)?;
@@ -218,9 +204,6 @@ impl Lab {
     }
 
     /// Builds, signs and publishes a release.
-    ///
-    /// # Errors
-    /// Nix fails.
     pub(crate) fn release(&self, recipe: &Recipe) -> Result<String> {
         let path = self.builder.build(recipe)?;
         self.builder.sign(&path)?;
@@ -242,9 +225,6 @@ impl Lab {
     }
 
     /// A connection to a host's agent by the socket that only root can open: without a process in between, and without AWS.
-    ///
-    /// # Errors
-    /// Its agent takes no connection.
     pub(crate) async fn client(&self, host: usize) -> Result<DeployinatorClient<Channel>> {
         let socket = self.hosts[host].socket().display().to_string();
         DeployinatorClient::connect(format!("unix://{socket}"))
@@ -253,9 +233,6 @@ impl Lab {
     }
 
     /// Runs the command line to its end.
-    ///
-    /// # Errors
-    /// It does not end in time.
     pub(crate) async fn ask(&self, words: &[&str]) -> Result<Output> {
         let ended = timeout(Duration::from_secs(300), self.cli(words).output()).await;
         ended
@@ -264,17 +241,11 @@ impl Lab {
     }
 
     /// Pushes a release of the first service, waits for its end, and says with which exit code.
-    ///
-    /// # Errors
-    /// It does not end in time.
     pub(crate) async fn push(&self, path: &str, policy: &str) -> Result<(i32, String)> {
         self.push_to(WEB, path, policy).await
     }
 
     /// Pushes a release of a service, waits for its end, and says with which exit code.
-    ///
-    /// # Errors
-    /// It does not end in time.
     pub(crate) async fn push_to(&self, service: &str, path: &str, policy: &str) -> Result<(i32, String)> {
         let policy = self.policy(policy)?.display().to_string();
         let said = self.ask(&["push", path, "--service", service, "--policy", &policy, "--wait"]).await?;
@@ -289,9 +260,6 @@ impl Lab {
     }
 
     /// Writes a policy.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub(crate) fn policy(&self, text: &str) -> Result<PathBuf> {
         // One of its own: two services may be pushed to at once.
         let file = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile_in(self.dir.path());
@@ -301,9 +269,6 @@ impl Lab {
     }
 
     /// What `status` says.
-    ///
-    /// # Errors
-    /// Nobody answers.
     pub(crate) async fn status(&self) -> Result<Value> {
         let said = self.ask(&["status", "--output", "json"]).await?;
         ensure!(
@@ -316,9 +281,6 @@ impl Lab {
     }
 
     /// Waits for something.
-    ///
-    /// # Errors
-    /// It does not come in time.
     pub(crate) async fn wait(&self, what: &str, there: impl AsyncFn(&Self) -> Result<bool>) -> Result<()> {
         let deadline = Instant::now() + PATIENCE;
         loop {

@@ -29,9 +29,6 @@ pub(crate) struct GitHub {
 
 impl GitHub {
     /// Listens there, with a job whose steps are this script.
-    ///
-    /// # Errors
-    /// The address cannot be listened on.
     pub(crate) async fn start(address: SocketAddr, job: String) -> Result<Self> {
         let listener = TcpListener::bind(address).await.context("listen as GitHub")?;
         let job: Arc<str> = job.into();
@@ -39,7 +36,8 @@ impl GitHub {
         let takes = taken.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (job, takes) = (job.clone(), takes.clone());
+                let job = job.clone();
+                let takes = takes.clone();
                 let answer = service_fn(move |request| {
                     let answer = answer(&request, &job, &takes);
                     async { Ok::<_, Infallible>(answer) }

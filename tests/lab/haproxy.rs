@@ -56,20 +56,20 @@ pub(crate) struct Haproxy {
 impl Haproxy {
     /// Starts one that knows the group's targets. With a lag it is an NLB: it passes on connections and cuts none, and a target gets new ones
     /// for so long after it has left, whatever the API says.
-    ///
-    /// # Errors
-    /// It is missing, or does not come up.
     pub(crate) async fn start(cloud: Control, group: &str, lag: Option<Duration>) -> Result<Self> {
         let free = TcpListener::bind((US, 0)).await.context("find a port for HAProxy")?;
         let front = free.local_addr().context("its address")?;
         drop(free);
         let dir = tempfile::tempdir().context("make a directory for HAProxy")?;
-        let (file, socket) = (dir.path().join("haproxy.cfg"), dir.path().join("socket"));
+        let file = dir.path().join("haproxy.cfg");
+        let socket = dir.path().join("socket");
         fs::write(&file, configuration(&socket, front, lag.is_some())).context("configure HAProxy")?;
         let mut command = Command::new("haproxy");
         command.args(["-db", "-q", "-f"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
         let process = command.spawn().context("start HAProxy")?;
-        let (group, told, left) = (group.to_owned(), BTreeMap::new(), BTreeMap::new());
+        let group = group.to_owned();
+        let told = BTreeMap::new();
+        let left = BTreeMap::new();
         let mut teller = Teller { cloud, group, socket, told, lag, left };
         let deadline = Instant::now() + START;
         while let Err(error) = teller.tell().await {
@@ -176,9 +176,10 @@ fn host_of(server: u8) -> u8 {
 
 /// What HAProxy is to do with a server.
 fn standing(targets: &[TargetView], number: u8) -> Told {
-    let (instance, ip) = (crate::fleet::instance(host_of(number)), address(host_of(number)).to_string());
+    let instance = crate::fleet::instance(host_of(number));
+    let ip = address(host_of(number)).to_string();
     let mut its = targets.iter().filter(|target| target.id == instance || target.id == ip);
-    let Some(target) = its.find(|target| (target.port == BESIDE_PORT) == (HOSTS < number)) else {
+    let Some(target) = its.find(|target| (target.port == BESIDE_PORT) == (number > HOSTS)) else {
         return Told::Gone;
     };
     match target.state.as_str() {
@@ -189,7 +190,8 @@ fn standing(targets: &[TargetView], number: u8) -> Told {
 }
 
 fn words(number: u8, wanted: Told) -> String {
-    let (server, address): (String, Ipv4Addr) = (format!("group/h{number}"), address(host_of(number)));
+    let server: String = format!("group/h{number}");
+    let address: Ipv4Addr = address(host_of(number));
     match wanted {
         Told::Ready(port) => {
             format!("set server {server} addr {address} port {port}; set server {server} state ready")

@@ -89,7 +89,8 @@ impl Internet {
             )?;
         }
 
-        let (certificate, key) = (path("pebble.crt"), path("pebble.key"));
+        let certificate = path("pebble.crt");
+        let key = path("pebble.key");
         let options = format!(
             "req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -addext subjectAltName=IP:{}",
             net::US
@@ -133,10 +134,13 @@ impl Internet {
 
     /// Starts two visitors with short requests, and two with slow ones. One of each sends POSTs.
     pub(crate) fn visitors(&self) -> Visitors {
-        let (results, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let results = Arc::new(Mutex::new(Vec::new()));
+        let stop = Arc::new(AtomicBool::new(false));
         let visit = |(path, options): (&str, &'static [&str])| {
-            let (results, stop) = (results.clone(), stop.clone());
-            let (root, url) = (self.root.display().to_string(), format!("https://{DOMAIN}{path}"));
+            let results = results.clone();
+            let stop = stop.clone();
+            let root = self.root.display().to_string();
+            let url = format!("https://{DOMAIN}{path}");
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let result = request(&root, &url, options).map_err(|error| error.to_string());

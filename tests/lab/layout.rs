@@ -90,7 +90,9 @@ pub(crate) struct Around<'a> {
 impl Layout {
     /// The configuration of each host; `arns` are those of the services' groups.
     pub(crate) fn configuration(&self, around: &Around<'_>, arns: &BTreeMap<&str, String>) -> String {
-        let (Around { cache, key, timeline }, (tag, value), expected) = (around, TAG, self.hosts);
+        let Around { cache, key, timeline } = around;
+        let (tag, value) = TAG;
+        let expected = self.hosts;
         let account = &self.cloud.account;
         let mut text = format!(
             r#"[agent]

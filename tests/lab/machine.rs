@@ -88,17 +88,11 @@ impl Machine {
     }
 
     /// Writes its configuration.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub(crate) fn configure(&self, text: &str) -> Result<()> {
         fs::write(self.disk.join("etc/deployinator.toml"), text).context("write a configuration")
     }
 
     /// Switches it on. Its agent does not run yet, unless it has a systemd that starts it.
-    ///
-    /// # Errors
-    /// It is on, or a program fails.
     pub(crate) fn switch_on(&mut self) -> Result<()> {
         ensure!(self.power.is_none(), "h{} is on already", self.number);
         self.power = Some(match &self.make.systemd {
@@ -109,7 +103,8 @@ impl Machine {
     }
 
     fn boot(&self) -> Result<Power> {
-        let (name, disk) = (net::namespace(self.number), self.disk.display().to_string());
+        let name = net::namespace(self.number);
+        let disk = self.disk.display().to_string();
         let store = match self.make.store_bytes {
             Some(bytes) => format!("mount -t tmpfs -o size={bytes} tmpfs /nix; mkdir -p /nix/store"),
             None => format!("mount --bind {disk}/nix /nix"),
@@ -159,9 +154,6 @@ impl Machine {
     }
 
     /// A command that runs on it.
-    ///
-    /// # Errors
-    /// It is off.
     pub(crate) fn command(&self, program: &Path) -> Result<Command> {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let mut command = inside(power.first);
@@ -171,9 +163,6 @@ impl Machine {
     }
 
     /// Starts its agent.
-    ///
-    /// # Errors
-    /// It is off, or its agent runs.
     pub(crate) fn start_agent(&mut self, program: &Path) -> Result<()> {
         let log =
             File::options().create(true).append(true).open(self.log()).context("open the agent's log")?;
@@ -186,9 +175,6 @@ impl Machine {
     }
 
     /// Sends a signal to its agent.
-    ///
-    /// # Errors
-    /// It does not run.
     pub(crate) fn signal_agent(&self, signal: Signal) -> Result<()> {
         let agent = self.power.as_ref().and_then(|power| power.agent.as_ref());
         let agent = agent.with_context(|| format!("the agent of h{} does not run", self.number))?;
@@ -196,9 +182,6 @@ impl Machine {
     }
 
     /// Whether its agent, which was told to end, has ended.
-    ///
-    /// # Errors
-    /// It does not run.
     pub(crate) fn agent_has_ended(&mut self) -> Result<bool> {
         let power = self.power.as_mut().with_context(|| format!("h{} is off", self.number))?;
         let agent = power.agent.as_mut().context("the agent does not run")?;
@@ -210,9 +193,6 @@ impl Machine {
     }
 
     /// Kills its agent; what it supervises runs on.
-    ///
-    /// # Errors
-    /// It does not run.
     pub(crate) fn kill_agent(&mut self) -> Result<()> {
         self.signal_agent(Signal::KILL)?;
         let agent = self.power.as_mut().and_then(|power| power.agent.take());
@@ -221,9 +201,6 @@ impl Machine {
     }
 
     /// Stops everything on it (the hypervisor takes its processor away), or lets it go on.
-    ///
-    /// # Errors
-    /// It is off.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let mine = namespace_of(power.first)?;
@@ -238,9 +215,6 @@ impl Machine {
     }
 
     /// The processes on it whose command line holds `word`.
-    ///
-    /// # Errors
-    /// It is off.
     pub(crate) fn pids_of(&self, word: &str) -> Result<Vec<i32>> {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let mine = namespace_of(power.first)?;

@@ -58,12 +58,11 @@ impl Net {
     }
 
     /// Plugs a host in.
-    ///
-    /// # Errors
-    /// A program fails.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn plug(&self, number: u8) -> Result<Ipv4Addr> {
-        let (host, cable, address) = (namespace(number), cable(number), address(number));
+        let host = namespace(number);
+        let cable = cable(number);
+        let address = address(number);
         run(&["ip", "netns", "add", &host])?;
         run(&["ip", "link", "add", &cable, "type", "veth", "peer", "name", "eth0", "netns", &host])?;
         run(&["ip", "link", "set", &cable, "master", SWITCH, "up"])?;

@@ -58,7 +58,8 @@ impl Traffic {
         lab.cloud.reset(service).await.context("reset the counters")?;
         let calls = calls(lab).await?;
         let front = *lab.fronts.get(service).with_context(|| format!("{service} has no balancer"))?;
-        let (by_plane, by_haproxy) = (load(lab, front), load(lab, haproxy.front));
+        let by_plane = load(lab, front);
+        let by_haproxy = load(lab, haproxy.front);
         tokio::time::sleep(MARGIN).await;
         Ok(Self { service, by_plane, by_haproxy, haproxy, calls })
     }
@@ -69,15 +70,12 @@ impl Traffic {
     }
 
     /// Ends it, prints figures, and holds it to what was promised: no request failed, and so many hosts were always in service.
-    ///
-    /// # Errors
-    /// What was promised was not kept.
     pub(crate) async fn end(self, lab: &Lab, name: &str, floor: usize, took: Duration) -> Result<()> {
         let Seen { by_plane, by_haproxy, least, counted } = self.seen(lab, name, took).await?;
         for (way, totals) in [("fakeaws", &by_plane), ("HAProxy", &by_haproxy)] {
             ensure!(totals.failed == 0, "requests by {way} failed: {:?}", totals.reasons);
             let kinds = [totals.long_requests, totals.uploads];
-            ensure!(kinds.iter().all(|kind| 0 < *kind), "not every kind of request was sent by {way}");
+            ensure!(kinds.iter().all(|kind| *kind > 0), "not every kind of request was sent by {way}");
         }
         ensure!(counted == 0, "the balancer saw {counted} failures");
         ensure!(floor <= least, "{least} hosts were in service, and {floor} were promised");
@@ -85,9 +83,6 @@ impl Traffic {
     }
 
     /// Ends it, and prints figures.
-    ///
-    /// # Errors
-    /// The cloud's control door does not answer.
     pub(crate) async fn seen(self, lab: &Lab, name: &str, took: Duration) -> Result<Seen> {
         tokio::time::sleep(MARGIN).await;
         let (by_plane, by_haproxy) = tokio::join!(self.by_plane.stop(), self.by_haproxy.stop());
@@ -100,7 +95,7 @@ impl Traffic {
         for (action, count) in &mut calls {
             *count = count.saturating_sub(self.calls.get(action).copied().unwrap_or_default());
         }
-        calls.retain(|_, count| 0 < *count);
+        calls.retain(|_, count| *count > 0);
         // These use no API quota, and grow with a rollout's duration, because hosts poll every 2 s.
         let metadata: u64 =
             calls.extract_if(.., |action, _| action.starts_with("imds:")).map(|(_, count)| count).sum();

@@ -105,7 +105,8 @@ impl Workstation {
         let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), make)?;
         generate_key(&host.disk.join("host_key"))?;
         host.switch_on()?;
-        let (disk, address) = (host.disk.display().to_string(), host.address);
+        let disk = host.disk.display().to_string();
+        let address = host.address;
         self.hosts.push(host);
         let sshd =
             format!("systemd-run --unit lab-sshd {wrapper} /usr/sbin/sshd -D -e -f '{disk}/sshd_config'");

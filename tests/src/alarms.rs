@@ -7,9 +7,6 @@ use demo::releases::Recipe;
 use crate::Stage;
 
 /// Pushes a good release, with a policy of short waits and these tables.
-///
-/// # Errors
-/// The push is refused.
 pub async fn push_with_policy(stage: &Stage, release: &str, tables: &str) -> Result<v1::PushResponse> {
     let source = stage.release(&Recipe::good(release))?;
     stage.set_policy(&format!("wave_soak = '0s'\n{tables}")).await?;
@@ -17,9 +14,6 @@ pub async fn push_with_policy(stage: &Stage, release: &str, tables: &str) -> Res
 }
 
 /// Waits until an unknown alarm holds the rollout for this cause. Returns the whole status as text.
-///
-/// # Errors
-/// There is no such hold in time.
 pub async fn alarm_is_unknown(stage: &Stage, cause: &str) -> Result<String> {
     let is_held = |status: &v1::StatusResponse| {
         let mut holds = status.services.iter().flat_map(|service| &service.holds);

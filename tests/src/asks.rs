@@ -8,9 +8,6 @@ use demo::trust;
 use tonic::Status;
 
 /// A client of the agent at `address`.
-///
-/// # Errors
-/// It takes no connection.
 pub async fn client(address: SocketAddr) -> Result<DeployinatorClient<api::Signing>> {
     let channel = trust::connect(address).await?;
     Ok(DeployinatorClient::new(channel).max_decoding_message_size(api::MESSAGE_LIMIT_BYTES))

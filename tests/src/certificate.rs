@@ -16,9 +16,6 @@ pub struct Certificate {
 
 impl Certificate {
     /// A new one, unlike any other.
-    ///
-    /// # Errors
-    /// It cannot be made.
     pub fn new() -> Result<Self> {
         let made =
             rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).context("make a certificate")?;

@@ -37,9 +37,6 @@ impl OneDaemon {
     }
 
     /// Replaces a part of its configuration, which must be there.
-    ///
-    /// # Errors
-    /// It is not there.
     pub fn replace(&self, part: &str, with: &str) -> Result<()> {
         let text = fs::read_to_string(&self.config)?;
         anyhow::ensure!(text.contains(part), "{part:?} is not in the configuration:\n{text}");
@@ -47,17 +44,11 @@ impl OneDaemon {
     }
 
     /// Runs it until it ends by itself.
-    ///
-    /// # Errors
-    /// It does not end.
     pub async fn ends(&self) -> Result<Ended> {
         self.asked_to("run").await
     }
 
     /// Has it check its configuration.
-    ///
-    /// # Errors
-    /// It does not end.
     pub async fn checks(&self) -> Result<Ended> {
         self.asked_to("check").await
     }

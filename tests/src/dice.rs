@@ -54,9 +54,6 @@ impl Dice {
 
 /// Plays a scenario with each of these seeds, or with the one that `cargo xtask soak` asks for. A failure names its seed, and what repeats
 /// it: the same plan, on processes whose own timing is as it happens to be.
-///
-/// # Errors
-/// The scenario's, at the first seed that fails.
 pub async fn seeded<F: Future<Output = Result<()>>>(
     name: &str,
     seeds: RangeInclusive<u64>,

@@ -26,9 +26,6 @@ pub struct Disk {
 
 impl Disk {
     /// Mounts an empty disk for an agent that was never started.
-    ///
-    /// # Errors
-    /// It cannot be mounted.
     pub fn of(agent: &Agent) -> Result<Self> {
         fs::create_dir_all(&agent.state)?;
         let options = format!("size={BYTES},nr_inodes={FILES},mode=700");
@@ -37,9 +34,6 @@ impl Disk {
     }
 
     /// Writes until there is no space left.
-    ///
-    /// # Errors
-    /// Something else is in the way.
     pub fn fill(&self) -> Result<()> {
         self.fill_but(0)
     }
@@ -56,17 +50,11 @@ impl Disk {
     }
 
     /// Frees the space and the inodes that the agent has reserved.
-    ///
-    /// # Errors
-    /// The reserve cannot be removed.
     pub fn remove_reserve(&self) -> Result<()> {
         remove(&self.at.join("disk-reserve"))
     }
 
     /// Writes until only so many bytes are free.
-    ///
-    /// # Errors
-    /// Something else is in the way.
     pub fn fill_but(&self, left: u64) -> Result<()> {
         let mut file = File::options().create(true).append(true).open(self.at.join(BALLAST))?;
         let block = vec![0; 4096];
@@ -81,9 +69,6 @@ impl Disk {
     }
 
     /// Makes files until only `left` more can be made.
-    ///
-    /// # Errors
-    /// Something else is in the way.
     pub fn leave_room_for(&self, left: u64) -> Result<()> {
         let dir = self.at.join("files");
         fs::create_dir_all(&dir)?;
@@ -96,9 +81,6 @@ impl Disk {
     }
 
     /// Lets nobody write any more who does not have the file open already. What is in `below` is meant, or everything.
-    ///
-    /// # Errors
-    /// It cannot be mounted so.
     pub fn make_read_only(&mut self, below: &str) -> Result<()> {
         let at = self.at.join(below);
         let source = at.display().to_string();
@@ -108,9 +90,6 @@ impl Disk {
     }
 
     /// Takes back what was done to it.
-    ///
-    /// # Errors
-    /// It cannot be.
     pub fn mend(&mut self) -> Result<()> {
         if let Some(at) = self.read_only.take() {
             mount(&["-o", "remount,bind,rw"], &at)?;
@@ -120,9 +99,6 @@ impl Disk {
     }
 
     /// Takes away what [`Self::leave_room_for`] has made.
-    ///
-    /// # Errors
-    /// Something else is in the way.
     pub fn make_room_for_files(&self) -> Result<()> {
         remove(&self.at.join("files"))
     }

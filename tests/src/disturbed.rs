@@ -35,9 +35,6 @@ pub struct Disturbed {
 
 impl Disturbed {
     /// Pushes a release to a fleet that serves another one.
-    ///
-    /// # Errors
-    /// It was refused.
     pub async fn push(stage: &mut Stage, recipe: Recipe, policy: v1::Policy) -> Result<Self> {
         let before = stage.answers().await?.pop().context("a host")?;
         let pids = stage.pids().await?;
@@ -49,18 +46,12 @@ impl Disturbed {
     }
 
     /// The release that was pushed.
-    ///
-    /// # Errors
-    /// The answer lacked it.
     pub fn release(&self) -> Result<String> {
         Ok(self.push.release.as_ref().context("a release")?.id.clone())
     }
 
     /// Waits for the end, and checks that it is the promised one: everything on the new release, or on the old one and the new one kept
     /// from use; one migration; no step twice; no failed request; no service touched that was not to be.
-    ///
-    /// # Errors
-    /// It is not.
     pub async fn ends_as_promised(mut self, stage: &mut Stage) -> Result<Vec<v1::Event>> {
         let mut ended = self.watch.ended().await?;
         if self.migration_unseen && ended.exit_code == 3 {
@@ -89,7 +80,7 @@ impl Disturbed {
         self.check_steps()?;
         let totals = self.load.stop().await;
         ensure!(totals.failed == 0, "requests failed: {totals:#?}{seen}");
-        ensure!(0 < totals.requests, "there was no load");
+        ensure!(totals.requests > 0, "there was no load");
         Ok(self.watch.events)
     }
 

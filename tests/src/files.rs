@@ -36,17 +36,11 @@ struct Inner {
 
 impl Files {
     /// On a free port of loopback; it has none yet.
-    ///
-    /// # Errors
-    /// It cannot listen.
     pub async fn start() -> Result<Self> {
         Self::start_at(SocketAddr::from(([127, 0, 0, 1], 0))).await
     }
 
     /// The same at this address.
-    ///
-    /// # Errors
-    /// It cannot listen.
     pub async fn start_at(address: SocketAddr) -> Result<Self> {
         let (files, listener) = Self::listen("http", address).await?;
         let serving = files.clone();
@@ -60,15 +54,14 @@ impl Files {
     }
 
     /// On a free port of loopback, over TLS with this certificate.
-    ///
-    /// # Errors
-    /// It cannot listen.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (files, listener) = Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
-        let (serving, acceptor) = (files.clone(), certificate.acceptor());
+        let serving = files.clone();
+        let acceptor = certificate.acceptor();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (serving, acceptor) = (serving.clone(), acceptor.clone());
+                let serving = serving.clone();
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move { serving.answer(acceptor.accept(stream).await.ok()?).await });
             }
         });
@@ -88,9 +81,6 @@ impl Files {
     }
 
     /// Has a file from now on, under its own name. Returns its address.
-    ///
-    /// # Errors
-    /// It cannot be read.
     pub fn put(&self, file: &Path) -> Result<String> {
         let name = file.file_name().and_then(|name| name.to_str()).context("the name of a file")?;
         let content = fs::read(file).with_context(|| format!("read {}", file.display()))?;
@@ -174,7 +164,7 @@ impl Files {
                 None => "200 OK".to_owned(),
             };
             let head = format!("HTTP/1.1 {status}\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n", rest.len());
-            if 0 < inner.breaks_off {
+            if inner.breaks_off > 0 {
                 inner.breaks_off -= 1;
                 rest.truncate(rest.len() / 2);
             }

@@ -62,9 +62,6 @@ impl Follower {
     }
 
     /// Waits until a host's change gets to `phase`; any host's.
-    ///
-    /// # Errors
-    /// As for [`Follower::until`].
     pub async fn until_phase(&mut self, phase: v1::HostPhase) -> Result<String> {
         let moved = |event: &v1::Event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == phase);
         let event = self.until(&format!("a host was {}", phase.as_str_name()), moved).await?;
@@ -72,9 +69,6 @@ impl Follower {
     }
 
     /// Waits for the end.
-    ///
-    /// # Errors
-    /// The deadline passed.
     pub async fn ended(&mut self) -> Result<v1::Ended> {
         let look = async {
             loop {

@@ -15,14 +15,11 @@ use crate::{PATIENCE, Stage};
 const METRICS_PORT: u16 = 7102;
 
 /// Adds `[metrics]` to each agent's configuration, and returns the addresses.
-///
-/// # Errors
-/// A file cannot be written.
 pub fn enable_metrics(stage: &Stage) -> Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
     for agent in &stage.fleet.agents {
-        let (address, text) =
-            (SocketAddr::new(agent.address.ip(), METRICS_PORT), fs::read_to_string(&agent.config)?);
+        let address = SocketAddr::new(agent.address.ip(), METRICS_PORT);
+        let text = fs::read_to_string(&agent.config)?;
         fs::write(&agent.config, format!("{text}\n[metrics]\nlisten = '{address}'\n"))?;
         addresses.push(address);
     }
@@ -30,11 +27,9 @@ pub fn enable_metrics(stage: &Stage) -> Result<Vec<SocketAddr>> {
 }
 
 /// Sends a request such as `GET /`, and returns the status and body. It uses HTTP/1.0, so the body is never chunked.
-///
-/// # Errors
-/// There is no valid response in time.
 pub async fn http(address: SocketAddr, request: &str) -> Result<(u16, String)> {
-    let (mut stream, mut text) = (TcpStream::connect(address).await?, String::new());
+    let mut stream = TcpStream::connect(address).await?;
+    let mut text = String::new();
     stream.write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes()).await?;
     timeout(PATIENCE, stream.read_to_string(&mut text)).await??;
     let (head, body) = text.split_once("\r\n\r\n").context("the response is incomplete")?;
@@ -42,9 +37,6 @@ pub async fn http(address: SocketAddr, request: &str) -> Result<(u16, String)> {
 }
 
 /// An agent's metrics.
-///
-/// # Errors
-/// It does not serve them.
 pub async fn scrape(address: SocketAddr) -> Result<String> {
     let (status, body) = http(address, "GET /metrics").await?;
     ensure!(status == 200, "{address} answered {status}: {body}");

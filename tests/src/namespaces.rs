@@ -10,9 +10,6 @@ use anyhow::{Context, Result, ensure};
 /// Set for a test that runs in its own namespace already.
 const INSIDE: &str = "DEPLOYINATOR_OWN_MOUNTS";
 /// Runs `body` where it may mount: the test of this name, with its modules, is started once more, in a namespace of its own.
-///
-/// # Errors
-/// The body's.
 pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
     name: &str,
     body: impl FnOnce() -> F,

@@ -22,9 +22,6 @@ pub struct Output {
 
 impl Output {
     /// `deployinator ARGUMENTS --output json`, which asks the agents of a stage, in their order.
-    ///
-    /// # Errors
-    /// It cannot be run.
     pub fn start(stage: &Stage, arguments: &[&str]) -> Result<Self> {
         let mut command = tokio::process::Command::from(stage.fleet.cli());
         command.args(arguments).args(["--output", "json"]).stdin(Stdio::null());
@@ -35,9 +32,6 @@ impl Output {
     }
 
     /// Reads on until it printed what `picks` takes.
-    ///
-    /// # Errors
-    /// The deadline passed, or it ended before.
     pub async fn until(&mut self, what: &str, picks: impl Fn(&Value) -> bool) -> Result<Value> {
         let found = timeout(PATIENCE, async {
             while let Some(line) = self.lines.next_line().await? {

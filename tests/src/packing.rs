@@ -15,9 +15,6 @@ use crate::{Stage, done};
 const NOISE_BYTES: u64 = 3 << 20;
 
 /// Packs a good release of this name. Returns its directory and its archive.
-///
-/// # Errors
-/// It cannot be written, or packed.
 pub async fn packed(stage: &Stage, name: &str) -> Result<(PathBuf, PathBuf)> {
     let root = PathBuf::from(stage.release(&Recipe::good(name))?);
     let mut noise = Vec::new();

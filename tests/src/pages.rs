@@ -11,9 +11,6 @@ pub fn code_blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
 }
 
 /// The first of them.
-///
-/// # Errors
-/// There is none.
 pub fn code_block<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
     code_blocks(page, heading)
         .first()

@@ -7,9 +7,6 @@ use demo::{fleet::Agent, reaper};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The keeper of the service on an agent's host.
-///
-/// # Errors
-/// There is none.
 pub fn keeper_of(agent: &Agent) -> Result<Pid> {
     let keeper = |pid: &Pid| is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);
     reaper::descendants().into_iter().find(keeper).with_context(|| format!("a keeper on {}", agent.host))
@@ -21,9 +18,6 @@ fn is_keeper(pid: Pid) -> bool {
 }
 
 /// The service on an agent's host, as the system has it.
-///
-/// # Errors
-/// There is none.
 pub fn service_pid(agent: &Agent) -> Result<u32> {
     service_pids(agent).first().copied().with_context(|| format!("a service on {}", agent.host))
 }
@@ -39,17 +33,11 @@ pub fn service_pids(agent: &Agent) -> Vec<u32> {
 }
 
 /// Sends a signal.
-///
-/// # Errors
-/// The process is gone.
 pub fn signal(pid: Pid, signal: Signal) -> Result<()> {
     Ok(kill_process(pid, signal)?)
 }
 
 /// Memory that a process has in use, in MiB.
-///
-/// # Errors
-/// It is gone.
 pub fn memory_mib(pid: Pid) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("a size in memory")?;

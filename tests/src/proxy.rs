@@ -43,9 +43,6 @@ pub struct Wires {
 
 impl Wires {
     /// Stands between the agents of a proxied fleet, which need not run yet.
-    ///
-    /// # Errors
-    /// An address is taken.
     pub async fn between(fleet: &Fleet) -> Result<Self> {
         let hosts = fleet.agents.len();
         let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
@@ -123,7 +120,8 @@ impl Wires {
         let way = |from: Option<usize>, to: Option<usize>| {
             from.zip(to).and_then(|pair| self.ways.get(&pair)).map(watch::Sender::subscribe)
         };
-        let (there, back) = (way(from, Some(to)), way(Some(to), from));
+        let there = way(from, Some(to));
+        let back = way(Some(to), from);
         let (near_read, near_write) = near.into_split();
         let (far_read, far_write) = far.into_split();
         tokio::select! {

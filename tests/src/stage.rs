@@ -89,9 +89,6 @@ impl Stage {
     }
 
     /// A fleet without a balancer, with more configuration; not started.
-    ///
-    /// # Errors
-    /// A program is missing.
     pub fn headless(hosts: usize, extra: &str) -> Result<Self> {
         Self::build(hosts, None, extra, "", Fleet::new)
     }
@@ -138,9 +135,6 @@ impl Stage {
     }
 
     /// A fleet behind a balancer that has formed; it runs nothing yet.
-    ///
-    /// # Errors
-    /// It does not form.
     pub async fn formed(hosts: usize) -> Result<Self> {
         let mut stage = Self::set(hosts).await?;
         stage.fleet.start_all()?;
@@ -149,17 +143,11 @@ impl Stage {
     }
 
     /// A fleet behind a balancer that runs release 1 everywhere, and what was pushed.
-    ///
-    /// # Errors
-    /// It does not get there.
     pub async fn serving(hosts: usize) -> Result<(Self, v1::PushResponse)> {
         Self::serving_this(hosts, &Recipe::good("release-1")).await
     }
 
     /// The same, with a release 1 of one's own.
-    ///
-    /// # Errors
-    /// It does not get there.
     pub async fn serving_this(hosts: usize, recipe: &Recipe) -> Result<(Self, v1::PushResponse)> {
         let stage = Self::formed(hosts).await?;
         let first = stage.serve(recipe).await?;
@@ -167,9 +155,6 @@ impl Stage {
     }
 
     /// Rolls a release out everywhere.
-    ///
-    /// # Errors
-    /// It does not complete.
     pub async fn serve(&self, recipe: &Recipe) -> Result<v1::PushResponse> {
         let source = self.release(recipe)?;
         let push = self.push(&source, policy()).await?;
@@ -191,9 +176,6 @@ impl Stage {
     }
 
     /// Writes a release; its path is what is pushed.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub fn release(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
         let path = releases::write(&dir, recipe, &self.programs.service, &self.runs_file(&recipe.name))
@@ -212,9 +194,6 @@ impl Stage {
     }
 
     /// Pushes through the first agent that runs.
-    ///
-    /// # Errors
-    /// It was refused, or nobody could be asked.
     pub async fn push(&self, source: &str, policy: v1::Policy) -> Result<v1::PushResponse> {
         let number =
             self.fleet.agents.iter().position(demo::fleet::Agent::runs).context("an agent that runs")?;
@@ -222,9 +201,6 @@ impl Stage {
     }
 
     /// Pushes through one agent; the inner error is its refusal.
-    ///
-    /// # Errors
-    /// It takes no connection.
     pub async fn push_at(
         &self,
         number: usize,
@@ -261,9 +237,6 @@ impl Stage {
     }
 
     /// Everything that happened to the service, as one agent knows it.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub async fn events_at(&self, number: usize) -> Result<Vec<v1::Event>> {
         let request = v1::EventsRequest {
             service: Some(SERVICE.into()),
@@ -283,9 +256,6 @@ impl Stage {
     }
 
     /// The rollouts, newest first, as one agent knows them.
-    ///
-    /// # Errors
-    /// It does not answer.
     pub async fn history_at(&self, number: usize) -> Result<Vec<v1::Rollout>> {
         let request = v1::HistoryRequest { service: SERVICE.into(), limit: 0 };
         let mut client = client(self.fleet.agents[number].address).await?;
@@ -293,9 +263,6 @@ impl Stage {
     }
 
     /// The service's pid on each host, once all of them have told the leader.
-    ///
-    /// # Errors
-    /// They do not in time.
     pub async fn pids(&mut self) -> Result<BTreeMap<String, u32>> {
         let all = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| web.hosts.iter().all(|host| host.pid.is_some()))
@@ -306,9 +273,6 @@ impl Stage {
     }
 
     /// Waits until every host serves `release`, in service and with nothing under way.
-    ///
-    /// # Errors
-    /// They do not in time.
     pub async fn all_on(&mut self, release: &str) -> Result<v1::StatusResponse> {
         let settled = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| {
@@ -324,9 +288,6 @@ impl Stage {
     }
 
     /// What the service answers on each host, asked directly: its release.
-    ///
-    /// # Errors
-    /// One does not answer.
     pub async fn answers(&self) -> Result<Vec<String>> {
         let mut releases = Vec::new();
         for agent in &self.fleet.agents {
@@ -336,9 +297,6 @@ impl Stage {
     }
 
     /// Requests on the balancer, until they are stopped.
-    ///
-    /// # Errors
-    /// There is no balancer.
     pub fn load(&self) -> Result<Load> {
         let balancer = self.balancer.as_ref().context("a balancer")?;
         let options = LoadOptions::new(balancer.data_address());
@@ -347,9 +305,6 @@ impl Stage {
     }
 
     /// Waits until something holds of the status as one agent answers it, stale or not.
-    ///
-    /// # Errors
-    /// It does not in time.
     pub async fn wait_at(
         &self,
         number: usize,
@@ -366,26 +321,17 @@ impl Stage {
     }
 
     /// The number of the host of this name.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn number(&self, host: &str) -> Result<usize> {
         self.fleet.number(host).with_context(|| format!("no host {host}"))
     }
 
     /// The number of a host that is none of these.
-    ///
-    /// # Errors
-    /// There is none.
     pub fn other_than(&self, numbers: &[usize]) -> Result<usize> {
         (0..self.fleet.agents.len()).find(|number| !numbers.contains(number)).context("another host")
     }
 }
 
 /// Polls until there is something, and fails with what it waited for.
-///
-/// # Errors
-/// The deadline passed.
 pub async fn within<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T> {
     let deadline = Instant::now() + PATIENCE;
     loop {

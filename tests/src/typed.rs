@@ -8,17 +8,11 @@ use tokio::time::timeout;
 use crate::stage::{PATIENCE, Stage, within};
 
 /// `deployinator ARGUMENTS`, asked at some of the agents. Returns its exit code and all that it wrote.
-///
-/// # Errors
-/// It cannot be run, or does not end in time.
 pub async fn typed(stage: &Stage, at: &[usize], arguments: &str) -> Result<(i32, String)> {
     typed_with(stage, &[], at, arguments).await
 }
 
 /// The same with more variables, which say who asks.
-///
-/// # Errors
-/// It cannot be run, or does not end in time.
 pub async fn typed_with(
     stage: &Stage,
     environment: &[(String, String)],
@@ -41,9 +35,6 @@ pub async fn typed_with(
 }
 
 /// The same, expected to be done.
-///
-/// # Errors
-/// It was not.
 pub async fn done(stage: &Stage, at: &[usize], arguments: &str) -> Result<String> {
     let (code, text) = typed(stage, at, arguments).await?;
     ensure!(code == 0, "`{arguments}` ended with {code}: {text}");
@@ -51,9 +42,6 @@ pub async fn done(stage: &Stage, at: &[usize], arguments: &str) -> Result<String
 }
 
 /// The same as [`typed_with`] at one agent, expected to end with this code and to say this.
-///
-/// # Errors
-/// It did not.
 pub async fn ends_with(
     stage: &Stage,
     environment: &[(String, String)],
@@ -70,9 +58,6 @@ pub async fn ends_with(
 }
 
 /// Repeats a command at the first agent until its output has these words.
-///
-/// # Errors
-/// It does not say so in time.
 pub async fn says(stage: &Stage, arguments: &str, words: &str) -> Result<String> {
     let said = async || typed(stage, &[0], arguments).await.ok().map(|(_, said)| said);
     within(&format!("`{arguments}` says {words:?}"), async || {

@@ -7,9 +7,6 @@ use anyhow::{Context, Result};
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/systemd");
 
 /// Copies the system units into `folder`, as an installation does.
-///
-/// # Errors
-/// A unit cannot be copied.
 pub fn copy_system_units(folder: &Path) -> Result<()> {
     for entry in fs::read_dir(FOLDER).context("list the units")? {
         let entry = entry.context("list the units")?;

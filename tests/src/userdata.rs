@@ -11,17 +11,11 @@ pub fn templates() -> PathBuf {
 }
 
 /// What the templates share.
-///
-/// # Errors
-/// It cannot be read.
 pub fn common() -> Result<String> {
     fs::read_to_string(templates().join("common.sh")).context("read what the templates share")
 }
 
 /// Fills a template in. A list is given as its values, with a blank between them.
-///
-/// # Errors
-/// It cannot be read, or has other variables.
 pub fn userdata(template: &str, variables: &[(&str, &str)]) -> Result<String> {
     let path = templates().join(template);
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;

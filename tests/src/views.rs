@@ -42,17 +42,11 @@ pub fn rollout_word(status: &v1::StatusResponse) -> Option<v1::RolloutWord> {
 }
 
 /// The release that the service on a host says it is, over its own HTTP.
-///
-/// # Errors
-/// It does not answer.
 pub async fn answer(ip: IpAddr) -> Result<String> {
     answer_at(ip, SERVICE_PORT).await
 }
 
 /// The same, of the instance on one port.
-///
-/// # Errors
-/// It does not answer.
 pub async fn answer_at(ip: IpAddr, port: u16) -> Result<String> {
     let asked = async {
         let mut stream = TcpStream::connect((ip, port)).await?;

@@ -36,9 +36,6 @@ struct Inner {
 
 impl Web {
     /// On a free port of loopback; it says nothing yet.
-    ///
-    /// # Errors
-    /// It cannot listen.
     pub async fn start() -> Result<Self> {
         let (web, listener) = Self::listen("http").await?;
         let serving = web.clone();
@@ -52,9 +49,6 @@ impl Web {
     }
 
     /// The same over TLS, with this certificate.
-    ///
-    /// # Errors
-    /// It cannot listen.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (web, listener) = Self::listen("https").await?;
         web.show(certificate);
@@ -102,9 +96,6 @@ impl Web {
     }
 
     /// Waits until somebody has looked so many times more.
-    ///
-    /// # Errors
-    /// Nobody does in time.
     pub async fn looked(&self, times: usize) -> Result<()> {
         let until = self.with(|inner| inner.looks) + times;
         let enough = async || self.with(|inner| until <= inner.looks).then_some(());

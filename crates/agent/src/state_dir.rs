@@ -302,7 +302,8 @@ mod tests {
         assert_eq!(mode(&path.join(NOTIFY_FOLDER)), 0o711);
         assert_eq!(mode(&path.join("identity.json")) & 0o022, 0);
         let service = state.service(&"web".parse().unwrap()).unwrap();
-        let (first, rebuilt) = ("c1-x".parse().unwrap(), "r2-x".parse().unwrap());
+        let first = "c1-x".parse().unwrap();
+        let rebuilt = "r2-x".parse().unwrap();
         let created = state.create_raft_dir(&rebuilt).unwrap();
         assert_eq!(
             (state.raft(&first, false), state.raft(&rebuilt, true)),

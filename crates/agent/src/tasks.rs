@@ -193,7 +193,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_last_run_and_error_are_kept_until_a_success_or_the_end() {
         let tasks = Tasks::new(watch::Sender::default());
-        let ((send, results), (ready, mut is_ready)) = (mpsc::channel(1), mpsc::channel(1));
+        let (send, results) = mpsc::channel(1);
+        let (ready, mut is_ready) = mpsc::channel(1);
         let running = tokio::spawn(tasks.repeat(Scripted { results, ready }));
         is_ready.recv().await;
         let mut run = async |result: Result<(), &str>| {
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!((first.name.as_str(), first.failing_for()), ("scripted", Duration::ZERO));
         let second = run(Err("second")).await;
         assert_eq!(second.last_error.as_deref(), Some("second"));
-        assert!(Duration::from_secs(60) <= second.failing_for());
+        assert!(second.failing_for() >= Duration::from_secs(60));
         let third = run(Ok(())).await;
         assert!(second.last_run < third.last_run);
         assert_eq!((second.last_success, third.last_success), (None, Some(third.last_run)));

@@ -278,7 +278,9 @@ mod tests {
                 Retry::Never => "look first",
             };
             let reason = if rules.requires_reason { "required" } else { "" };
-            let (name, role, seconds) = (rules.name, rules.role, rules.timeout.as_secs());
+            let name = rules.name;
+            let role = rules.role;
+            let seconds = rules.timeout.as_secs();
             writeln!(page, "| `{name}` | {role} | {served_by} | {retry} | {reason} | {seconds} |").unwrap();
         }
         page

@@ -331,10 +331,12 @@ mod tests {
     #[test]
     fn what_is_asked_keeps_who_asks_and_is_refused_by_its_field() {
         let by = Some(v1::Operator { name: "ada".into(), reason: "as told".into(), caller: None });
-        let (service, release) = ("web".to_owned(), "abc-web-2".to_owned());
+        let service = "web".to_owned();
+        let release = "abc-web-2".to_owned();
         let resolve = |verdict: v1::Verdict| {
             let verdict = verdict.into();
-            let (service, release) = (service.clone(), release.clone());
+            let service = service.clone();
+            let release = release.clone();
             Operation::ResolveMigration(v1::ResolveMigrationRequest {
                 service,
                 by: by.clone(),

@@ -207,7 +207,8 @@ mod tests {
     fn the_name_of_a_hold_decides_only_if_the_agent_does_not() {
         assert!(hold("staging", "h1", Some(true)).waits_for_person());
         assert!(!hold("budget_spent", "h1", Some(false)).waits_for_person());
-        let (silent, full) = (hold("host_silent", "h1", None), hold("no_free_slot", "h1", None));
+        let silent = hold("host_silent", "h1", None);
+        let full = hold("no_free_slot", "h1", None);
         assert!(silent.waits_for_person() && !full.waits_for_person());
         assert!(!Hold { ends_in_ms: Some(1), ..silent }.waits_for_person());
         assert!(Hold { ends_when: "`deployinator hosts admit h1`".into(), ..full }.waits_for_person());

@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn every_hold_is_listed_with_its_words() {
         let all: Vec<_> = all().collect();
-        assert!(15 < all.len(), "{all:?}");
+        assert!(all.len() > 15, "{all:?}");
         assert!(all.iter().all(|(_, message)| !message.is_empty()), "{all:?}");
     }
 

@@ -101,7 +101,8 @@ async fn pack_leaves_out_excluded_files_and_warns_of_the_others() {
     let pack = async |more: &[&str]| run_in(&folder, &[&["pack", "dist"], more].concat()).await;
     let clean = pack(&[]).await;
     fs::write(root.join(".env"), "KEY=secret").unwrap();
-    let (whole, partial) = (pack(&[]).await, pack(&["--exclude", ".env"]).await);
+    let whole = pack(&[]).await;
+    let partial = pack(&["--exclude", ".env"]).await;
     assert!(whole.out != clean.out && whole.err.contains("a copy: .env."), "{}", whole.err);
     assert_eq!((partial.out, partial.err), (clean.out, clean.err));
 }

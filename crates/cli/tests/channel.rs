@@ -11,7 +11,8 @@ use crate::support::{agent, fleet, play_end, run};
 /// `web` is idle on dir-1111, and its channel has named dir-2222 since r7.
 fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {
     let mut web = ServiceStatus { active: None, ..fleet::service() };
-    let (refused, delayed) = (refused.map(str::to_owned), Some(delayed));
+    let refused = refused.map(str::to_owned);
+    let delayed = Some(delayed);
     web.channel = web.channel.map(|channel| Channel { refused, delayed, ..channel });
     web
 }
@@ -28,7 +29,8 @@ async fn completing(states: Vec<ServiceStatus>) -> FakeAgent {
 
 #[tokio::test]
 async fn a_plain_watch_ends_with_a_refusal_that_the_leader_retries() {
-    let (service, release) = (|| "web".parse().unwrap(), || "dir-1111".parse().unwrap());
+    let service = || "web".parse().unwrap();
+    let release = || "dir-1111".parse().unwrap();
     for refusal in [
         Refusal::NotTolerated {
             tolerates: 7,

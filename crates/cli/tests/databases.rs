@@ -70,8 +70,8 @@ async fn with_history(status: StatusResponse) -> FakeAgent {
 async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
     let agent = with_history(fleet::status()).await;
     let temporary = tempfile::tempdir().unwrap();
-    let (dir, write) =
-        (temporary.path().display(), |name, text| fs::write(temporary.path().join(name), text).unwrap());
+    let dir = temporary.path().display();
+    let write = |name, text| fs::write(temporary.path().join(name), text).unwrap();
     let push = format!("push {dir} --no-upload --service web");
     for typed in [
         &format!("{push} --downtime"),

@@ -22,7 +22,9 @@ async fn add_fleet(home: &Path, name: &str, agent: &FakeAgent) {
 #[tokio::test]
 async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let home = tempfile::tempdir().unwrap();
-    let (home, prod, other) = (home.path(), agent().await, agent().await);
+    let home = home.path();
+    let prod = agent().await;
+    let other = agent().await;
     assert!(run_in(home, &["fleets", "list"]).await.out.contains("no fleets are saved"));
     add_fleet(home, "prod", &prod).await;
     let answers = run_in(home, &["--fleet", "prod", "status"]).await;
@@ -55,7 +57,8 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
 #[tokio::test]
 async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
     let home = tempfile::tempdir().unwrap();
-    let (home, prod) = (home.path(), agent().await);
+    let home = home.path();
+    let prod = agent().await;
     add_fleet(home, "prod", &prod).await;
     for (arguments, code, message) in [
         (&["fleets", "add", "test"][..], 64, "--agent is required"),

@@ -58,7 +58,8 @@ async fn times_and_durations_are_understood() {
     assert_eq!(since("3:04").await % 86_400_000, 11_040_000);
     let now = || UNIX_EPOCH.elapsed().unwrap().as_millis();
     for text in ["1h30m", "-90m", "90 min ago"] {
-        let (before, asked) = (now(), since(text).await);
+        let before = now();
+        let asked = since(text).await;
         assert!((before..=now()).contains(&u128::from(asked + 5_400_000)), "{text}");
     }
 }

@@ -236,7 +236,8 @@ async fn the_cluster_is_shown_with_who_must_answer() {
 async fn what_is_old_is_marked_and_ends_with_69() {
     let why = fleet::without_h2("no leader answers; no answer from h2");
     let (stale, stale_reason, missing) = Stale::fields(Some(why.clone()));
-    let (reason, gone) = (stale_reason.clone(), missing.clone());
+    let reason = stale_reason.clone();
+    let gone = missing.clone();
     let history = HistoryResponse { stale, stale_reason: reason, missing: gone, ..fleet::history() };
     let cluster = ClusterShowResponse { stale, stale_reason, missing, ..fleet::cluster() };
     let script = || Script {

@@ -49,7 +49,8 @@ async fn a_watch_of_an_unfinished_rollout_does_not_end_with_zero() {
 
 #[tokio::test]
 async fn a_push_keeps_waiting_for_its_result() {
-    let (dir, agent) = (tempfile::tempdir().unwrap(), agent(vec![wave(8), StreamStep::KeepOpen]).await);
+    let dir = tempfile::tempdir().unwrap();
+    let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let push = ["push", dir.path().to_str().unwrap(), "web", "--wait", "--timeout", "4s"];
     let output = abandoned(&agent, &push, false).await;
     assert!(output.err.contains("timed out"), "{}", output.err);

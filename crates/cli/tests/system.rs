@@ -89,7 +89,8 @@ async fn a_reboot_is_shown_as_one_and_raises_no_alarm() {
 
 #[tokio::test]
 async fn a_damaged_or_lost_host_fails_the_check() {
-    let (mut damaged, mut lost) = (status(), status());
+    let mut damaged = status();
+    let mut lost = status();
     damaged.system.as_mut().unwrap().hosts[2].system.as_mut().unwrap().damaged = true;
     lost.system.as_mut().unwrap().holds.clear();
     for (status, advice) in [(damaged, "h3 could not undo"), (lost, "h2 is unreachable")] {
@@ -105,7 +106,7 @@ async fn a_wait_outlasts_a_system_that_locks_the_caller_out_and_shows_its_failur
     agent.script().status = Some(Ok(status()));
     agent.script().no_watch = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
-    until(|| 3 <= agent.script().watched.len()).await;
+    until(|| agent.script().watched.len() >= 3).await;
     agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
     let output = crate::support::ended(child).await;
     assert_contains(&output, &["h1 failed while confirming", "line 40"]);
@@ -118,7 +119,7 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
     let agent = agent(vec![StreamStep::KeepOpen]).await;
     agent.script().status = Some(Ok(status()));
     let _child = start(&[&agent], &["system", "reboot", "--witness"]);
-    until(|| 4 <= agent.script().operated.len()).await;
+    until(|| agent.script().operated.len() >= 4).await;
     let calls = agent.script().operated.clone();
     let [
         OperatorRequest::Witness(_, first),

@@ -56,7 +56,8 @@ async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
 #[tokio::test]
 async fn colours_are_those_that_were_asked_for() {
     let play = || vec![wave(8), play_end(Outcome::Completed)];
-    let (always, never) = (agent(play()).await, agent(play()).await);
+    let always = agent(play()).await;
+    let never = agent(play()).await;
     let output = run(&[&always], &[&WATCH[..], &["--color", "always"]].concat()).await;
     assert!(output.out.contains("\x1b["), "{:?}", output.out);
     let output = run(&[&never], &[&WATCH[..], &["--color", "never"]].concat()).await;
@@ -293,7 +294,8 @@ async fn until_canary_of_what_is_over_or_halted_ends_with_its_own_code() {
 
 #[tokio::test]
 async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
-    let (kind, rollback_of) = (RolloutKind::RollbackOf.into(), Some(7));
+    let kind = RolloutKind::RollbackOf.into();
+    let rollback_of = Some(7);
     let mut picture = fleet::status();
     picture.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
     let picture = StreamStep::Send(Item::Picture(picture));

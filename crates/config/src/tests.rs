@@ -140,7 +140,8 @@ fn grpc_and_command_probes_say_what_they_ask() {
     "#;
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
     let probe = |name: &str| settings.services[&name.parse().unwrap()].probe.clone();
-    let (second, two) = (Duration::from_secs(1), Duration::from_secs(2));
+    let second = Duration::from_secs(1);
+    let two = Duration::from_secs(2);
     assert_eq!(probe("a"), Some(ProbeSpec::Grpc { service: None, timeout: two }));
     assert_eq!(probe("b"), Some(ProbeSpec::Grpc { service: Some("shop.v1.Cart".into()), timeout: second }));
     let argv = ["/usr/bin/check", "--deep", "a b"].map(str::to_owned).to_vec();
@@ -366,7 +367,8 @@ fn the_configuration_that_terraform_writes_is_taken() {
     // The host-specific keys, which Terraform does not write.
     let host =
         "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
-    let (fleet, service) = (text("fleet/tests/fleet.toml"), text("service/tests/service.toml"));
+    let fleet = text("fleet/tests/fleet.toml");
+    let service = text("service/tests/service.toml");
     let settings = read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("it is taken");
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");

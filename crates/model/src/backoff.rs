@@ -31,8 +31,8 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_limit() {
-        let (backoff, mut retries) =
-            (Backoff { first: Duration::from_secs(1), max: Duration::from_secs(5) }, 0);
+        let backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(5) };
+        let mut retries = 0;
         assert_eq!([(); 5].map(|()| backoff.next(&mut retries).as_secs()), [1, 2, 4, 5, 5]);
         assert_eq!(backoff.pause(u32::MAX), backoff.max);
     }

@@ -187,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_host_that_is_taken_away_leaves_without_a_slot_and_is_asked_for_once() {
-        let (host, group) = (host(), Initiator::Group.name());
+        let host = host();
+        let group = Initiator::Group.name();
         let notice = terminated();
         let exclude = (Request::Exclude { host: host.clone() }, group.to_owned());
         let drain = (Request::Drain { host }, group.to_owned());
@@ -209,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_host_that_stays_after_all_comes_back_unless_an_operator_wants_it_out() {
-        let (host, spot) = (host(), Initiator::Spot.name());
+        let host = host();
+        let spot = Initiator::Spot.name();
         let include = (Request::Include { host: host.clone() }, spot.to_owned());
         let admit = (Request::Admit { host }, spot.to_owned());
         assert_eq!(asked(None, &known(by(spot), by(spot))), [include.clone(), admit]);
@@ -222,7 +224,8 @@ mod tests {
     fn a_host_may_go_when_nothing_of_it_gets_requests() {
         use PhaseKind::{Draining, Granted, Joining, Parked, Soaking, Steady, Stopping};
         let absent = TargetHealth::Absent;
-        let (draining, serves) = (TargetHealth::Draining, TargetHealth::InService);
+        let draining = TargetHealth::Draining;
+        let serves = TargetHealth::InService;
         let leaving =
             |phase, is_asked, standing| TerminatingService { phase, is_asked, headful: true, standing };
         for (phase, is_asked, standing, left) in [

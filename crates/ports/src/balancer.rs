@@ -116,8 +116,10 @@ mod tests {
     fn the_standing_is_never_better_than_the_worst() {
         let unhealthy = |reason: &str| TargetHealth::Unhealthy { reason: reason.to_owned() };
         let unused = |reason: &str| TargetHealth::Unused { reason: reason.to_owned() };
-        let (absent, initial, serves, draining) =
-            (TargetHealth::Absent, TargetHealth::Initial, TargetHealth::InService, TargetHealth::Draining);
+        let absent = TargetHealth::Absent;
+        let initial = TargetHealth::Initial;
+        let serves = TargetHealth::InService;
+        let draining = TargetHealth::Draining;
         for (all, one) in [
             (vec![&absent, &absent], TargetHealth::Absent),
             (vec![&serves, &serves], TargetHealth::InService),

@@ -214,7 +214,8 @@ mod tests {
     use crate::{facts::Facts, files};
 
     fn edit(name: &str, text: &str) -> Result<Edit, Failure> {
-        let (host, address) = (name.parse().unwrap(), "10.0.0.1:7100".parse().unwrap());
+        let host = name.parse().unwrap();
+        let address = "10.0.0.1:7100".parse().unwrap();
         let before = [
             (files::HOST_FILE, files::host(&host, address, None)),
             (files::FLEET_FILE, files::fleet(&"prod".parse().unwrap(), &"ann".parse().unwrap())),

@@ -174,7 +174,8 @@ mod tests {
         let parts = SnapshotBuffer::new(LONG);
         let small = parts.finish(&of(1, "a", 3), 0, b"all".to_vec(), &sum("all"));
         assert_eq!(small, Ok(b"all".to_vec()), "a small one has no parts");
-        let (a, whole) = (of(1, "a", 7), sum("onetwo!"));
+        let a = of(1, "a", 7);
+        let whole = sum("onetwo!");
         assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "twice is once");

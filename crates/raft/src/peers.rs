@@ -193,7 +193,8 @@ mod tests {
         tokio::spawn(
             Server::builder().add_service(PeerServer::new(Unresponsive)).serve_with_incoming(incoming),
         );
-        let (me, late): (NodeId, NodeId) = ("a".parse().unwrap(), "b".parse().unwrap());
+        let me: NodeId = "a".parse().unwrap();
+        let late: NodeId = "b".parse().unwrap();
         let transport = Channels::new(plaintext(), Timers::default());
         let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(transport), Timers::default());
         let message = RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));

@@ -118,7 +118,8 @@ mod tests {
     #[test]
     fn only_a_leader_of_others_falls_silent_and_a_new_one_has_time_to_be_heard() {
         let timers = Timers::default();
-        let (silence, start) = (Silence::default(), Instant::now());
+        let silence = Silence::default();
+        let start = Instant::now();
         let later = start + timers.election_max;
         assert!(!silence.is_due(&timers, later), "nothing is known yet");
 

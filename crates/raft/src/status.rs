@@ -214,7 +214,8 @@ mod tests {
             let RaftStatus { voters, leaving, .. } = status::<Tally>(&metrics);
             [voters, leaving].map(|nodes| nodes.keys().map(ToString::to_string).collect::<Vec<_>>().join(" "))
         };
-        let (both, new): (&[&[&str]], &[&[&str]]) = (&[&["a"], &["b"]], &[&["b"]]);
+        let both: &[&[&str]] = &[&["a"], &["b"]];
+        let new: &[&[&str]] = &[&["b"]];
         assert_eq!(seen(both, &[&["a"]]), ["a b", ""]);
         assert_eq!(seen(new, both), ["b", "a"], "what says so may still be lost");
         assert_eq!(seen(new, new), ["b", ""]);

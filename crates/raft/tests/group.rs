@@ -104,7 +104,8 @@ async fn a_leader_that_is_cut_off_says_so_in_time() {
     let old = group.leader().await;
     group.wires.cut(&old);
 
-    let (within, slack) = (Duration::from_millis(300), Duration::from_secs(2));
+    let within = Duration::from_millis(300);
+    let slack = Duration::from_secs(2);
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");

@@ -67,7 +67,8 @@ async fn a_node_of_another_cluster_does_not_get_the_log() {
     group.commit(Order::Add(1)).await;
     group.cluster = "green".parse().unwrap();
     group.start("b").await;
-    let (host, stranger) = (group.host("a"), group.host("b"));
+    let host = group.host("a");
+    let stranger = group.host("b");
     host.node.add_learner(id("b"), stranger.address, CALL_TIMEOUT).await.unwrap();
     let refused = host.node.set_voters(ids(["a", "b"]), Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, .. } if node == id("b")));
@@ -81,7 +82,8 @@ const OLDER: &str = r#"{"leader_id":{"term":0,"node_id":"x"},"committed":true}"#
 /// A request with one part of an 8-byte snapshot.
 fn part(vote: &str, offset: u64, state: &[u8]) -> PeerRequest {
     let payload = format!(r#"{{"vote":{vote},"upto":null,"offset_bytes":{offset},"state_bytes":8}}"#);
-    let (kind, payload) = ("snapshot_part".to_owned(), payload.into_bytes());
+    let kind = "snapshot_part".to_owned();
+    let payload = payload.into_bytes();
     PeerRequest { kind, payload, state: state.to_vec(), ..request() }
 }
 

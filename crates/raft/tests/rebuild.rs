@@ -24,7 +24,8 @@ async fn lost_group(compaction: Compaction) -> (Group, NodeId, Revision) {
 
 /// Opens the group rebuilt from the survivor `left`, and checks that it works.
 async fn rebuild_and_check(mut group: Group, left: NodeId, revision: Revision) {
-    let (old, dir) = (group.cluster.clone(), group.dir(left.as_str()));
+    let old = group.cluster.clone();
+    let dir = group.dir(left.as_str());
     let salvaged = raft::salvage::<Tally>(&dir, &left, &old).unwrap().unwrap();
     assert_eq!((salvaged.machine.sum, salvaged.machine.orders), (1830, 60));
     assert!(revision <= salvaged.held.revision, "{:?}", salvaged.held);
@@ -84,7 +85,8 @@ async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
     group.commit(Order::Add(1)).await;
     let leader = group.leader().await;
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
-    let (low, high) = (others[0].clone(), others[1].clone());
+    let low = others[0].clone();
+    let high = others[1].clone();
     group.kill(&low).await;
     group.wires.cut(&high);
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.

@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn nobody_named_is_nobody_to_become_and_oneself_can_always_be_named() {
         assert_eq!(resolve(None, None).unwrap(), None);
-        let (uid, gid) = (geteuid().to_string(), getegid().to_string());
+        let uid = geteuid().to_string();
+        let gid = getegid().to_string();
         let own = resolve(Some(&uid), Some(&gid)).unwrap().unwrap().account;
         assert!(is_own(&own));
         assert_eq!(resolve(None, Some(&gid)).unwrap().unwrap().account, own);

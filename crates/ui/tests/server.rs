@@ -108,7 +108,8 @@ async fn it_listens_on_one_loopback_address() {
 #[tokio::test]
 async fn a_rebound_name_is_refused_even_with_the_token() {
     with_site(async |site| {
-        let (request, named) = (format!("GET {}", site.root), |name| site.host.replace("127.0.0.1", name));
+        let request = format!("GET {}", site.root);
+        let named = |name| site.host.replace("127.0.0.1", name);
         assert_eq!(code(&site.send(&request, &named("localhost"), &[]).await), "200");
         for host in [
             named("other.example"),
@@ -127,7 +128,8 @@ async fn a_rebound_name_is_refused_even_with_the_token() {
 #[tokio::test]
 async fn other_sites_may_only_navigate_to_the_page() {
     with_site(async |site| {
-        let (cross, navigate) = ("Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate");
+        let cross = "Sec-Fetch-Site: cross-site";
+        let navigate = "Sec-Fetch-Mode: navigate";
         let own = format!("Origin: http://{}", site.host);
         for (headers, expected) in [
             (&["Sec-Fetch-Site: same-origin"][..], "200"),

@@ -27,26 +27,17 @@ impl Net {
     }
 
     /// From now on nothing gets from one host to the other; the way back is open.
-    ///
-    /// # Errors
-    /// nft fails.
     pub(crate) fn cut_one_way(&self, from: u8, to: u8) -> Result<()> {
         self.cut_all(&[(from, to)])
     }
 
     /// From now on nothing gets from this host to these, nor from them to it.
-    ///
-    /// # Errors
-    /// nft fails.
     pub(crate) fn cut_off(&self, host: u8, others: &[u8]) -> Result<()> {
         let both = others.iter().flat_map(|other| [(host, *other), (*other, host)]);
         self.cut_all(&both.collect::<Vec<_>>())
     }
 
     /// Pulls a host's cable out of the switch, or puts it back: nobody hears from it, not even that it is gone.
-    ///
-    /// # Errors
-    /// A program fails.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn pull(&self, host: u8, out: bool) -> Result<()> {
         run(&["ip", "link", "set", &cable(host), if out { "down" } else { "up" }]).map(drop)
@@ -61,18 +52,12 @@ impl Net {
     }
 
     /// From now on so many of a hundred frames between hosts are lost, drawn anew for each.
-    ///
-    /// # Errors
-    /// nft fails.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn lose(&self, percent: u8) -> Result<()> {
         nft(&format!("add rule bridge lab losses numgen random mod 100 < {percent} counter drop"))
     }
 
     /// How many frames were lost since [`Net::lose`].
-    ///
-    /// # Errors
-    /// nft fails, or nothing is to be lost.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn lost(&self) -> Result<u64> {
         let rules = run(&["nft", "list chain bridge lab losses"])?;
@@ -81,9 +66,6 @@ impl Net {
     }
 
     /// Everything reaches everybody again.
-    ///
-    /// # Errors
-    /// nft fails.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn heal(&self) -> Result<()> {
         nft("flush set bridge lab cut\nflush chain bridge lab losses")

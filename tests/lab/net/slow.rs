@@ -39,12 +39,10 @@ pub(crate) struct Slow {
 impl Net {
     /// From now on everything between this host and the switch takes so long, each way. What [`super::Net::cut_off`] cuts is not for slow
     /// cables.
-    ///
-    /// # Errors
-    /// A program fails.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn slow_down(&self, number: u8, delay: Duration) -> Result<Slow> {
-        let (near, far) = (cable(number), format!("y{number}"));
+        let near = cable(number);
+        let far = format!("y{number}");
         let plug = format!("x{number}");
         run(&["ip", "link", "set", &near, "nomaster"])?;
         run(&["ip", "link", "add", &plug, "type", "veth", "peer", "name", &far])?;
@@ -59,7 +57,9 @@ impl Net {
         let mut threads = Vec::new();
         for (from, to) in [(&host, &switch), (&switch, &host)] {
             let (frames, later) = channel();
-            let (from, to, over) = (from.clone(), to.clone(), over.clone());
+            let from = from.clone();
+            let to = to.clone();
+            let over = over.clone();
             threads.push(thread::spawn(move || take(&from, delay, &frames, &over)));
             threads.push(thread::spawn(move || put(&to, &later)));
         }
@@ -73,7 +73,8 @@ impl Drop for Slow {
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
-        let (near, gone) = (cable(self.number), [format!("s{}", self.number), format!("x{}", self.number)]);
+        let near = cable(self.number);
+        let gone = [format!("s{}", self.number), format!("x{}", self.number)];
         for link in &gone {
             let _ = run(&["ip", "link", "del", link]);
         }
@@ -100,7 +101,7 @@ fn take(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>, over: 
     let mut frame = vec![0; LONGEST];
     while !over.load(Ordering::SeqCst) {
         let mut ready = [PollFd::new(tap, PollFlags::IN)];
-        if !poll(&mut ready, Some(&IDLE)).is_ok_and(|ready| 0 < ready) {
+        if !poll(&mut ready, Some(&IDLE)).is_ok_and(|ready| ready > 0) {
             continue;
         }
         let mut tap = tap;

@@ -90,7 +90,8 @@ async fn rolls_through(name: &'static str, trouble: Trouble) -> Result<()> {
     let time = Duration::from_secs(if full { 60 } else { 5 });
     play_in(layout(), async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
-        let (began, before) = (Instant::now(), faulted(lab, None).await?);
+        let began = Instant::now();
+        let before = faulted(lab, None).await?;
         let mut seen = Seen::new();
         for number in 1..=ROLLOUTS {
             let release = format!("{name}-{number}");
@@ -108,7 +109,7 @@ async fn rolls_through(name: &'static str, trouble: Trouble) -> Result<()> {
         // What all have at once is met by those who ask just then.
         for host in lab.hosts.iter().filter(|_| !trouble.is_of_all()) {
             let its = faulted(lab, Some(&instance(host.number))).await?;
-            ensure!(0 < its, "{name}: no call of h{} went wrong", host.number);
+            ensure!(its > 0, "{name}: no call of h{} went wrong", host.number);
         }
         traffic.end(lab, name, lab.hosts.len() - SLOTS, began.elapsed()).await
     })
@@ -119,7 +120,8 @@ async fn rolls_through(name: &'static str, trouble: Trouble) -> Result<()> {
 async fn meets(lab: &Lab, name: &str, trouble: Trouble, time: Duration, met: &mut Seen) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(120) + 16 * time;
     let mut agent = lab.client(0).await?;
-    let (mut until, mut over) = (None, false);
+    let mut until = None;
+    let mut over = false;
     while !over || until.is_some() {
         ensure!(Instant::now() < deadline, "waited for the end of {name}; seen: {met:?}");
         if until.is_some_and(|until| until < Instant::now()) {

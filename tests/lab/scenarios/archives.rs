@@ -44,7 +44,8 @@ impl Job {
 
     /// Makes a release. Returns its directory.
     fn release(&self, name: &str) -> Result<PathBuf> {
-        let (recipe, runs) = (Recipe::good(name), self.runs());
+        let recipe = Recipe::good(name);
+        let runs = self.runs();
         let root = releases::write(self.dir.path(), &recipe, &self.programs.service, &runs);
         let root = root.context("write a release")?;
         let mut noise = Vec::new();
@@ -75,7 +76,8 @@ impl Job {
 
 /// Rolls an archive out under load, and then the directory that it was made of, which is the same release.
 async fn roll(lab: &Lab, job: &Job, name: &str, address: &str, directory: &Path) -> Result<()> {
-    let (traffic, migrations) = (Traffic::start(lab).await?, job.migrations());
+    let traffic = Traffic::start(lab).await?;
+    let migrations = job.migrations();
     let began = Instant::now();
     expect(lab, address, POLICY, 0).await?;
     let took = began.elapsed();
@@ -108,7 +110,8 @@ async fn s13_archives_roll_a_fleet_without_nix_though_downloads_break_off_and_no
         let address = files.put(&archive)?;
         files.break_off(CUTS);
         roll(lab, &job, "archive on a web server", &address, &directory).await?;
-        let (answered, rests) = (files.answered(), files.rests());
+        let answered = files.answered();
+        let rests = files.rests();
         ensure!(
             (answered, rests) == (1 + CUTS, CUTS),
             "{answered} answers, of which {rests} went on where another had broken off"

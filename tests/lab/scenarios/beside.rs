@@ -74,7 +74,8 @@ async fn is_tidy(lab: &Lab, release: &str) -> Result<()> {
     reaches(lab, |state| state == (None, None)).await?;
     // Right after a boot, the fleet and the ledger still say what they said before the power went.
     lab.wait("one process behind one healthy target", async |lab: &Lab| {
-        let (targets, processes) = (lab.cloud.targets(WEB).await?, lab.hosts[0].pids_of("--start-ms")?);
+        let targets = lab.cloud.targets(WEB).await?;
+        let processes = lab.hosts[0].pids_of("--start-ms")?;
         let states = targets.iter().map(|target| &*target.state);
         let registered = states.filter(|state| !["draining", "unused"].contains(state));
         ensure!(registered.eq(["healthy"]) && processes.len() == 1, "{processes:?} behind {targets:?}");
@@ -139,7 +140,8 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
         lab.boot(0)?;
         is_tidy(lab, &serving).await?;
 
-        let (traffic, began) = (Traffic::start(lab).await?, Instant::now());
+        let traffic = Traffic::start(lab).await?;
+        let began = Instant::now();
         let old = lab.hosts[0].pids_of("--start-ms")?;
         turn_back(lab, "back").await?;
         kill_all_along(lab).await?;
@@ -151,7 +153,7 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
         ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
         begin_on(lab, WEB, &slow("good")?, POLICY).await?;
         let hit = kill_all_along(lab).await?;
-        ensure!(4 <= hit.len(), "killed only in {hit:?}");
+        ensure!(hit.len() >= 4, "killed only in {hit:?}");
         is_tidy(lab, "good").await?;
         traffic.end(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
     })

@@ -24,7 +24,7 @@ async fn s00_a_balancer_that_does_not_drain_shows_in_failed_requests() -> Result
         expect(lab, &path, POLICY, 0).await?;
         let Seen { by_plane, by_haproxy, .. } = traffic.seen(lab, "no drain", began.elapsed()).await?;
         for (way, totals) in [("fakeaws", by_plane), ("HAProxy", by_haproxy)] {
-            ensure!(0 < totals.failed, "nothing is drained, and no request by {way} failed: {totals:?}");
+            ensure!(totals.failed > 0, "nothing is drained, and no request by {way} failed: {totals:?}");
         }
         Ok(())
     })

@@ -43,7 +43,8 @@ async fn s08_a_fleet_comes_from_nothing_to_in_service_by_its_channel_alone() -> 
 
 async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     leave(lab, "release-1").await?;
-    let (began, hosts) = (Instant::now(), lab.hosts.len());
+    let began = Instant::now();
+    let hosts = lab.hosts.len();
     for host in 0..hosts {
         lab.boot(host)?;
     }
@@ -57,7 +58,8 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     ensure!(lab.builder.migrations() == 1, "bin/migrate was run {} times", lab.builder.migrations());
     let rollouts = history(lab).await?;
     ensure!(rollouts.len() == 1, "one rollout for all of them: {rollouts:#?}");
-    let (by, from) = (&rollouts[0]["by"]["name"], &rollouts[0]["provenance"]["ci_run"]);
+    let by = &rollouts[0]["by"]["name"];
+    let from = &rollouts[0]["provenance"]["ci_run"];
     ensure!(
         *by == format!("channel s3://{BUCKET}/{KEY}") && from == "https://ci.example.com/release-1",
         "{rollouts:#?}"

@@ -15,7 +15,8 @@ async fn s01_good_releases_roll_and_no_request_fails() -> Result<()> {
             let traffic = Traffic::start(lab).await?;
             let path = lab.release(&Recipe::good(&format!("good-{slots}")))?;
             let pushed = SystemTime::now();
-            let (began, migrations) = (Instant::now(), lab.builder.migrations());
+            let began = Instant::now();
+            let migrations = lab.builder.migrations();
             expect(lab, &path, policy, 0).await?;
             let took = began.elapsed();
             if slots == 1 {

@@ -34,7 +34,8 @@ esac
 async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Result<()> {
     play(3, async |user: &mut Workstation| {
         let user = &*user;
-        let (internet, _database) = (Internet::start(user, 0).await?, Database::start(user).await?);
+        let internet = Internet::start(user, 0).await?;
+        let _database = Database::start(user).await?;
         write_project(user)?;
         let base = user.home.join("base").display().to_string();
         net::run(&[SMALL_ROOT, &base])?;

@@ -29,7 +29,8 @@ async fn cluster(user: &Workstation) -> Result<Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn s40_a_fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
     play(4, async |user: &mut Workstation| {
-        let (user, old_cli) = (&*user, Released::LAST.agent()?.with_file_name("deployinator"));
+        let user = &*user;
+        let old_cli = Released::LAST.agent()?.with_file_name("deployinator");
         let internet = Internet::start(user, 0).await?;
         user.run(&old_cli, "ann", &format!("setup h1 h2 h3 {WEB} {SSH}"), 0).await?;
         release(user, "one", None)?;
@@ -143,8 +144,8 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
 }
 
 async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
-    let (key, stored) =
-        (|| user.shell(0, "cat /etc/deployinator/tls/tls.key"), user.home.join(FOLDER).join("hosts/h1"));
+    let key = || user.shell(0, "cat /etc/deployinator/tls/tls.key");
+    let stored = user.home.join(FOLDER).join("hosts/h1");
     let old = key()?;
     // A fleet that 0.3.0 set up still has its hosts' keys here.
     fs::write(stored.join("tls.key"), &old)?;
@@ -176,8 +177,8 @@ async fn s41_a_host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
         let write = |text: &str| fs::write(user.home.join("mine.toml"), text);
         // Only the agent on h2 can find this fault.
         user.shell(1, "mv /etc/deployinator/tls/tls.key /root/")?;
-        let (before, file) =
-            (user.snapshot()?, |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok());
+        let before = user.snapshot()?;
+        let file = |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok();
         for (text, cause) in [
             ("[metrcs]\nlisten = 1", "metrcs"),
             ("service.web.run = false", "--service web"),
@@ -245,7 +246,8 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
     user.cli_of("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
     contains(&user.cli_of("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
-    let (takeover, folder) = (format!("fleets add prod --from {FOLDER}"), user.home.join("bob").join(FOLDER));
+    let takeover = format!("fleets add prod --from {FOLDER}");
+    let folder = user.home.join("bob").join(FOLDER);
     fs::create_dir_all(&folder)?;
     let lock = fs::File::create(folder.join("lock"))?;
     lock.lock()?;
@@ -266,7 +268,8 @@ async fn s42_uninstall_spares_a_replacement_and_works_without_a_majority() -> Re
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
         // The third machine takes over the name of the host that is not the voter.
         let old = usize::from(cluster(user).await?["leader"] == "h1");
-        let (name, old_address) = (format!("h{}", old + 1), user.hosts[old].address);
+        let name = format!("h{}", old + 1);
+        let old_address = user.hosts[old].address;
         user.shell(old, "systemctl stop deployinatord")?;
         user.cli(&format!("hosts remove {name} --reason replaced --yes"), 0).await?;
         let config = fs::read_to_string(user.home.join("ssh_config"))?;

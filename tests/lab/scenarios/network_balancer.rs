@@ -63,7 +63,7 @@ async fn s10_an_nlb_that_is_taken_for_an_alb_shows_in_failed_requests() -> Resul
             traffic.seen(lab, "taken for an ALB", began.elapsed()).await?;
         ensure!(by_plane.failed == 0, "an ALB knows who has left: {:?}", by_plane.reasons);
         ensure!(
-            0 < by_haproxy.failed,
+            by_haproxy.failed > 0,
             "connections went to hosts that were out, and none failed: {by_haproxy:?}"
         );
         Ok(())

@@ -177,7 +177,7 @@ async fn s04_cables_that_lose_a_fifth_cost_time_and_no_request() -> Result<()> {
         let lossy = lab.release(&Recipe::good("lossy"))?;
         expect(lab, &lossy, TWO_SLOTS, 0).await?;
         let lost = lab.net.lost()?;
-        ensure!(0 < lost, "no frame was lost");
+        ensure!(lost > 0, "no frame was lost");
         println!("figures: a fifth is lost: {lost} frames");
         lab.net.heal()?;
         traffic.end(lab, "a fifth is lost", lab.hosts.len() - 2, began.elapsed()).await

@@ -83,7 +83,8 @@ async fn s09_a_real_systemd_restarts_the_agent_and_reboots_the_host_and_the_serv
         let host = install(lab).await?;
         let name = instance(lab.hosts[host].number);
         let traffic = Traffic::start(lab).await?;
-        let (began, before) = (Instant::now(), Process::of(lab, host)?);
+        let began = Instant::now();
+        let before = Process::of(lab, host)?;
         ensure!(before.limits.contains(&OPEN_FILES.to_string()), "its limits are not kept: {before:?}");
         typed(lab, host, "systemctl", &["restart", "deployinatord"])?;
         // Who reboots a host on purpose drains it before.
@@ -119,6 +120,6 @@ async fn a_unit_that_is_stopped_as_others_shows_in_failed_requests(lab: &Lab, ho
     .await?;
     let Seen { by_plane, by_haproxy, .. } = traffic.seen(lab, "systemd, control", began.elapsed()).await?;
     let failed = by_plane.failed + by_haproxy.failed;
-    ensure!(0 < failed, "the service was ended without a drain, and no request failed");
+    ensure!(failed > 0, "the service was ended without a drain, and no request failed");
     Ok(())
 }

@@ -27,7 +27,8 @@ async fn target(lab: &Lab, id: &str, state: Option<&str>) -> Result<()> {
 async fn s05_a_holder_that_is_terminated_frees_its_slot_and_a_new_host_takes_its_place() -> Result<()> {
     play(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
-        let (began, all) = (Instant::now(), lab.hosts.len());
+        let began = Instant::now();
+        let all = lab.hosts.len();
         begin(lab, "terminated").await?;
         // While it starts it gets no requests: its end is missed by nobody.
         let holder = some_host_that(lab, &["starting", "probing"]).await?;
@@ -62,7 +63,8 @@ async fn s05_a_holder_that_is_terminated_frees_its_slot_and_a_new_host_takes_its
 async fn s05_a_host_that_its_group_takes_away_amid_its_change_is_not_registered_again() -> Result<()> {
     play(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
-        let (began, all) = (Instant::now(), lab.hosts.len());
+        let began = Instant::now();
+        let all = lab.hosts.len();
         // Long enough to be met.
         begin_on(lab, WEB, &Recipe { start_ms: 5_000, ..Recipe::good("taken") }, POLICY).await?;
         let holder = some_host_that(lab, &["starting", "probing"]).await?;
@@ -114,7 +116,8 @@ async fn take_away(lab: &mut Lab, host: usize) -> Result<()> {
 async fn s05_all_hosts_are_replaced_one_by_one_during_two_rollouts() -> Result<()> {
     play(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
-        let (began, all) = (Instant::now(), lab.hosts.len());
+        let began = Instant::now();
+        let all = lab.hosts.len();
         begin(lab, "before").await?;
         let mut new = another(lab).await?;
         for host in 0..all {

@@ -64,7 +64,8 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
     let host = lab.launch(make).await?;
     lab.cloud.set_tags(&instance(lab.hosts[host].number), &Default::default()).await?;
     lab.hosts[host].switch_on()?;
-    let (dir, cache) = (lab.dir().display(), &lab.cache.url);
+    let dir = lab.dir().display();
+    let cache = &lab.cache.url;
     let module = format!(
         r#"{{
           imports = [ {dir}/nixos/builder.nix ];
@@ -93,7 +94,8 @@ async fn s16_a_builder_registers_once_its_token_is_good_and_a_fleet_runs_what_it
 }
 
 async fn register_and_publish(lab: &mut Lab) -> Result<()> {
-    let (programs, runs) = (Programs::find()?, lab.dir().join("migrations"));
+    let programs = Programs::find()?;
+    let runs = lab.dir().join("migrations");
     let made = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &runs)?;
     let job = format!("nix-build -E '{}'\ndeployinator-publish ./result\n", expression("release-1", &made));
     let github = SocketAddr::from((US, 8093));
@@ -105,7 +107,7 @@ async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("make a bucket")?;
     let builder = install(lab, github).await?;
     lab.boot(0)?;
-    lab.wait("another try of the runner", async |lab: &Lab| Ok(1 < times(lab, builder, REFUSAL))).await?;
+    lab.wait("another try of the runner", async |lab: &Lab| Ok(times(lab, builder, REFUSAL) > 1)).await?;
     lab.cloud.put_object("ssm", "/builder/github-token", TOKEN.into()).await?;
     says(lab, builder, "published ").await?;
 

@@ -60,7 +60,8 @@ pub(super) async fn scale_in(lab: &mut Lab, host: usize) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn s12_a_group_that_scales_in_at_rest_and_during_a_rollout_costs_no_request() -> Result<()> {
     play_scaled(async |lab: &mut Lab| {
-        let (traffic, all) = (Traffic::start(lab).await?, lab.hosts.len());
+        let traffic = Traffic::start(lab).await?;
+        let all = lab.hosts.len();
         let began = Instant::now();
         scale_in(lab, all - 1).await?;
         traffic.end(lab, "scaled in at rest", all - 1, began.elapsed()).await?;
@@ -91,7 +92,7 @@ async fn s12_a_host_that_does_not_know_that_it_is_taken_away_shows_in_failed_req
         scale_in(lab, last).await?;
         let Seen { by_plane, by_haproxy, .. } = traffic.seen(lab, "not told", began.elapsed()).await?;
         let failed = by_plane.failed + by_haproxy.failed;
-        ensure!(0 < failed, "a host with requests in flight was switched off, and none failed");
+        ensure!(failed > 0, "a host with requests in flight was switched off, and none failed");
         Ok(())
     })
     .await

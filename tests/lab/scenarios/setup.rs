@@ -93,7 +93,8 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
         user.shell(host, &format!("echo '{EDIT}' >> {WEB_FILE}"))?;
     }
     user.shell(1, "echo '# mine' | tee -a /etc/deployinator/30-inventory.toml /etc/systemd/system/deployinatord.service")?;
-    let (edited, service) = (user.snapshot()?.remove(1), user.hosts[0].pids_of("http.server")?);
+    let edited = user.snapshot()?.remove(1);
+    let service = user.hosts[0].pids_of("http.server")?;
 
     contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
     ensure!(user.snapshot()?[1] == edited, "an edit was overwritten");

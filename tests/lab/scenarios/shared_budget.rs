@@ -33,7 +33,7 @@ impl Tool {
         let api = lab.api().trim_start_matches("http://").to_owned();
         let tool = Self(tokio::spawn(calls_on(api)).abort_handle());
         lab.wait("the other tool to be throttled", async |lab: &Lab| {
-            Ok(0 < Calls::of(lab, |caller| caller == TOOL).await?.throttled)
+            Ok(Calls::of(lab, |caller| caller == TOOL).await?.throttled > 0)
         })
         .await?;
         Ok(tool)
@@ -102,7 +102,7 @@ async fn s11_an_account_whose_calls_another_tool_uses_up_costs_time_and_no_reque
         let tool = Calls::of(lab, |caller| caller == TOOL).await?;
         println!("figures: shared budget: {hosts:?} of the hosts, {tool:?} of another tool");
         ensure!(hosts.carried_out < tool.carried_out, "the other tool leaves most of it to the hosts");
-        ensure!(0 < hosts.throttled, "no call of a host was throttled");
+        ensure!(hosts.throttled > 0, "no call of a host was throttled");
         let status = lab.status().await?;
         let quarantine = &service(&status, WEB)?["quarantine"];
         ensure!(quarantine.as_array().is_some_and(Vec::is_empty), "in quarantine: {quarantine}");

@@ -18,7 +18,9 @@ async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
         }
         let _internet = Internet::start(user, 0).await?;
         closed_ports_are_refused(user).await?;
-        let (mut output, mut compared, mut invented) = (Vec::new(), 0, Vec::new());
+        let mut output = Vec::new();
+        let mut compared = 0;
+        let mut invented = Vec::new();
         for block in PAGE.split("```").skip(1).step_by(2) {
             if let Some(commands) = block.strip_prefix("sh\n") {
                 let code = i32::from(commands.contains("# exits with 1"));
@@ -41,7 +43,7 @@ async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
             }
         }
         ensure!(invented.is_empty(), "the commands did not print:\n{}", invented.join("\n"));
-        ensure!(20 < compared, "only {compared} lines of output were found");
+        ensure!(compared > 20, "only {compared} lines of output were found");
         let left = leftovers(user, 0)?;
         ensure!(left.is_empty(), "{left}");
         contains(

@@ -95,15 +95,17 @@ async fn s07_two_services_roll_at_once_under_locks_of_their_own() -> Result<()> 
         for name in [API, JOBS] {
             completed_on(lab, name, &format!("{name}-1")).await?;
         }
-        let (web, api) = (Traffic::start(lab).await?, Traffic::start_on(lab, API).await?);
+        let web = Traffic::start(lab).await?;
+        let api = Traffic::start_on(lab, API).await?;
         let began = Instant::now();
         for name in [WEB, API, JOBS] {
             begin_on(lab, name, &release(name, 2), POLICY).await?;
         }
         let seen = watches(lab, 2).await?;
-        ensure!(0 < seen.both_out, "never was a host out for each of both at the same time");
+        ensure!(seen.both_out > 0, "never was a host out for each of both at the same time");
         completed_on(lab, JOBS, &format!("{JOBS}-2")).await?;
-        let (took, floor) = (began.elapsed(), lab.hosts.len() - 1);
+        let took = began.elapsed();
+        let floor = lab.hosts.len() - 1;
         println!(
             "figures: two services: both had a host out {} times of those that were looked",
             seen.both_out

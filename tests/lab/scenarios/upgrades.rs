@@ -53,7 +53,8 @@ fn service(lab: &Lab, host: usize) -> Result<Vec<i32>> {
 
 /// Upgrades all hosts that are on, under load, and has the service restarted by the new keepers.
 pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
-    let (version, folder) = ("0.1.1", lab.dir().join("upgrade"));
+    let version = "0.1.1";
+    let folder = lab.dir().join("upgrade");
     fs::create_dir_all(&folder).context("make a folder")?;
     let archive = package(lab, version)?;
     fs::write(folder.join(format!("deployinator-{version}-x86_64.tar.gz")), archive)
@@ -66,7 +67,8 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     for host in hosts.iter().copied() {
-        let ((agent, program), before) = (running(lab, host, AGENTS)?, service(lab, host)?);
+        let (agent, program) = running(lab, host, AGENTS)?;
+        let before = service(lab, host)?;
         ensure!(!is_same(&program, &new.join(AGENTS))?, "the packages do not differ");
         typed(lab, host, "sh", &["-c", &script])?;
         let address = format!("{}:{AGENT}", lab.hosts[host].address);

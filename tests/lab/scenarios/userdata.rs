@@ -52,7 +52,8 @@ fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Resul
     let mut variables = variables.clone();
     variables["common"] = tests::common()?.into();
     fs::write(&file, variables.to_string()).context("write the variables")?;
-    let (template, file) = (tests::templates().join(template), file.display());
+    let template = tests::templates().join(template);
+    let file = file.display();
     let expression =
         format!("{encode}(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n", template.display());
     // Without a folder of its own it would read this one.
@@ -68,7 +69,8 @@ fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Resul
 /// Puts the programs that are here and the units into a folder, as a package has them. The programs of each version differ.
 fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
     let folder = lab.dir().join(format!("package-{version}"));
-    let (bin, units) = (folder.join("bin"), folder.join("lib/systemd/system"));
+    let bin = folder.join("bin");
+    let units = folder.join("lib/systemd/system");
     fs::create_dir_all(&bin).and_then(|()| fs::create_dir_all(&units)).context("make a package")?;
     let programs = Programs::find()?;
     let keeper = programs.agent.with_file_name("deployinatord-keeper");
@@ -109,7 +111,7 @@ pub(super) fn times(lab: &Lab, host: usize, words: &str) -> usize {
 
 pub(super) async fn says(lab: &Lab, host: usize, words: &str) -> Result<()> {
     let what = format!("h{} to say: {words}", lab.hosts[host].number);
-    lab.wait(&what, async |lab: &Lab| Ok(0 < times(lab, host, words))).await
+    lab.wait(&what, async |lab: &Lab| Ok(times(lab, host, words) > 0)).await
 }
 
 /// What the first hosts are told: three of them are enough for a cluster.
@@ -128,7 +130,8 @@ async fn reboot(lab: &mut Lab, host: usize) -> Result<()> {
 
 /// Publishes a release as CI does for hosts without Nix: an archive, and word of it.
 async fn publish(lab: &Lab, name: &str) -> Result<()> {
-    let (programs, runs) = (Programs::find()?, lab.dir().join("migrations"));
+    let programs = Programs::find()?;
+    let runs = lab.dir().join("migrations");
     let made = releases::write(lab.dir(), &Recipe::good(name), &programs.service, &runs);
     let made = made.context("write a release")?;
     let [from, to] = [&made, lab.dir()].map(|path| path.display().to_string());
@@ -154,7 +157,8 @@ async fn s15_hosts_with_nothing_installed_become_a_fleet_by_userdata_alone() -> 
 async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
     let sum = String::from_utf8(said(&mut Command::new("sha256sum"), &package)?).context("a sum")?;
-    let (config, sum) = (configuration(lab), &sum[..64]);
+    let config = configuration(lab);
+    let sum = &sum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
     let variables = json!({ "config": config, "package_url": url, "package_sha256": sum });
     let userdata = rendered(lab, "package.sh.tftpl", "base64gzip", &variables)?;
@@ -193,7 +197,7 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     })
     .await?;
     ensure!(
-        0 < installed && times(lab, 1, "deployinator: fetches") == installed,
+        installed > 0 && times(lab, 1, "deployinator: fetches") == installed,
         "a reboot installs the package again"
     );
     completed(lab, "").await?;

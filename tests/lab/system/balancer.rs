@@ -48,13 +48,13 @@ impl Traffic {
 
     pub(crate) async fn none_failed(self) -> Result<()> {
         let totals = self.0.stop().await;
-        ensure!(totals.failed == 0 && 0 < totals.long_requests, "requests failed: {totals:#?}");
+        ensure!(totals.failed == 0 && totals.long_requests > 0, "requests failed: {totals:#?}");
         Ok(())
     }
 
     /// The control for [`Self::none_failed`].
     pub(crate) async fn some_failed(self) -> Result<()> {
-        ensure!(0 < self.0.stop().await.failed, "a serving host died, but no request failed");
+        ensure!(self.0.stop().await.failed > 0, "a serving host died, but no request failed");
         Ok(())
     }
 }

@@ -30,7 +30,8 @@ pub(crate) async fn time_to_go_back(fleet: &Fleet, host: &Host) -> Result<(f64, 
 async fn last_change(fleet: &Fleet, service: &str, host: &Host) -> Result<(f64, f64)> {
     wait("the events show the end of the change", async || {
         let events = fleet.events(service).await?;
-        let (granted, settled) = (last(&events, host, "granted")?, last(&events, host, "host_settled")?);
+        let granted = last(&events, host, "granted")?;
+        let settled = last(&events, host, "host_settled")?;
         ensure!(granted < settled, "{} has not settled", host.name);
         Ok((granted, settled))
     })

@@ -43,7 +43,8 @@ pub(crate) async fn play(size: u8, scenario: impl AsyncFnOnce(&mut Fleet) -> Res
     // First, because it refuses to run outside the scenario's namespaces.
     let net = Net::new()?;
     let user = User::new(size).await?;
-    let (cache, key) = (&user.cache.url, &user.builder.public_key);
+    let cache = &user.cache.url;
+    let key = &user.builder.public_key;
     let nix_conf = format!("{NIX_CONFIG}substituters = {cache}\ntrusted-public-keys = {key}\n");
     let base = Definition::debian(size, &user.ssh_key()?)?.nixos(&nix_conf)?;
     let durable = tempfile::Builder::new().prefix("deployinator-lab-").tempdir()?;
@@ -100,7 +101,8 @@ impl Fleet {
     async fn create_host(&self) -> Result<Host> {
         let number = u8::try_from(self.hosts.len() + 1)?;
         let host = Host::new(&self.net, number, self.durable.path(), &self.user.programs)?;
-        let (name, etc) = (&host.name, host.root.join("etc/deployinator"));
+        let name = &host.name;
+        let etc = host.root.join("etc/deployinator");
         self.user.output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display())).await?;
         let identity = format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT}\"\n", net::address(number));
         fs::write(etc.join("20-host.toml"), identity)?;

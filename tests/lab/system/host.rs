@@ -28,8 +28,10 @@ pub(crate) struct Host {
 
 impl Host {
     pub(super) fn new(net: &Net, number: u8, durable: &Path, programs: &Path) -> Result<Self> {
-        let (name, address) = (net::namespace(number), net.plug(number)?.to_string());
-        let (dir, durable) = (format!("{MEMORY}/{name}"), durable.join(&name).display().to_string());
+        let name = net::namespace(number);
+        let address = net.plug(number)?.to_string();
+        let dir = format!("{MEMORY}/{name}");
+        let durable = durable.join(&name).display().to_string();
         net::run(&[&format!("{FILES}/create-disk"), &dir, &durable, &address])?;
         let root = Path::new(&dir).join("root");
         fs::copy(format!("{FILES}/boot-loader"), root.join("boot-loader"))?;
@@ -81,7 +83,8 @@ impl Host {
 
     /// Runs a script as root, and returns its trimmed output.
     pub(crate) fn shell(&self, script: &str) -> Result<String> {
-        let (init, path) = (self.init()?.to_string(), format!("PATH={PATH}"));
+        let init = self.init()?.to_string();
+        let path = format!("PATH={PATH}");
         let output = net::run(&["env", "-i", &path, "nsenter", "--all", "-t", &init, "sh", "-ec", script]);
         Ok(output.with_context(|| self.name.clone())?.trim().to_owned())
     }

@@ -69,7 +69,9 @@ impl User {
     pub(crate) fn build(&self, label: &str, system: &Definition) -> Result<String> {
         let files = tempfile::tempdir_in(MEMORY)?;
         system.write(files.path())?;
-        let (files, programs, kernel) = (files.path().display(), self.programs.display(), system.kernel);
+        let files = files.path().display();
+        let programs = self.programs.display();
+        let kernel = system.kernel;
         self.builder.nix_build(&format!(
             "'{FILES}/system.nix' --argstr label {label} --argstr files {files} --argstr kernel {kernel} \
              --argstr programs '{programs}'"
@@ -98,7 +100,8 @@ impl User {
         println!("$ {script}");
         let mut child = self.command(&format!("exec 2>&1\n{script}")).stdout(Stdio::piped()).spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("its output")?).lines();
-        let (mut text, started) = (String::new(), Instant::now());
+        let mut text = String::new();
+        let started = Instant::now();
         let ended = timeout(COMMAND_TIMEOUT, async {
             while let Some(line) = lines.next_line().await? {
                 println!("{:5.1} {line}", started.elapsed().as_secs_f64());

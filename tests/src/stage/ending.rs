@@ -22,7 +22,7 @@ impl Drop for Stage {
         reaper::kill_using_dir(self.dir.path());
 
         for file in fs::read_dir(self.dir.path()).into_iter().flatten().flatten().map(|entry| entry.path()) {
-            if file.extension().is_some_and(|extension| extension == RUNS) && 1 < releases::runs(&file) {
+            if file.extension().is_some_and(|extension| extension == RUNS) && releases::runs(&file) > 1 {
                 failure::forbid_retry(format!("{} counts more than one migration", file.display()));
             }
         }

@@ -10,9 +10,6 @@ use crate::{done, hold};
 
 impl Stage {
     /// Sets the service's policy from the text of a file, with a short soak.
-    ///
-    /// # Errors
-    /// It is refused.
     pub async fn set_policy(&self, text: &str) -> Result<()> {
         let file = self.dir().join("policy.toml");
         fs::write(&file, format!("soak = '200ms'\n{text}"))?;
@@ -20,9 +17,6 @@ impl Stage {
     }
 
     /// Issues a certificate, and returns the variables with which the command line uses it.
-    ///
-    /// # Errors
-    /// It cannot be written.
     pub fn person(&self, name: &str) -> Result<Vec<(String, String)>> {
         let folder = self.dir().join(name);
         demo::trust::person(name, &folder)?;
@@ -43,9 +37,6 @@ impl Stage {
     }
 
     /// Waits until the service has a hold of this name.
-    ///
-    /// # Errors
-    /// It does not in time.
     pub async fn held_by(&mut self, name: &str) -> Result<v1::Hold> {
         let what = format!("the hold {name} appears");
         let status = self.fleet.wait_for(&what, PATIENCE, |status| hold(status, name).is_some()).await?;

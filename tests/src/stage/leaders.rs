@@ -7,9 +7,6 @@ use super::{PATIENCE, Stage};
 
 impl Stage {
     /// The number of the host that leads.
-    ///
-    /// # Errors
-    /// None leads.
     pub async fn leader(&mut self) -> Result<usize> {
         let status =
             self.fleet.wait_for("somebody leads", PATIENCE, |status| status.leader.is_some()).await?;
@@ -18,9 +15,6 @@ impl Stage {
     }
 
     /// Waits until another host than this one leads, as another one sees it.
-    ///
-    /// # Errors
-    /// None does in time.
     pub async fn another_leads(&self, gone: usize) -> Result<()> {
         let host = &self.fleet.agents[gone].host;
         let other = |status: &v1::StatusResponse| {

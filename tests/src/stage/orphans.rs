@@ -15,7 +15,8 @@ pub(super) fn adopt_and_clean_up_when_interrupted() {
             runtime.expect("a runtime for signals").block_on(async {
                 let interrupt = signal(SignalKind::interrupt()).expect("a handler of SIGINT");
                 let terminate = signal(SignalKind::terminate()).expect("a handler of SIGTERM");
-                let (mut interrupt, mut terminate) = (interrupt, terminate);
+                let mut interrupt = interrupt;
+                let mut terminate = terminate;
                 tokio::select! { _ = interrupt.recv() => (), _ = terminate.recv() => () }
             });
             reaper::end_all();

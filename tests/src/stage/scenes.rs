@@ -25,9 +25,6 @@ impl Stage {
 
     /// A fleet that runs release 1 everywhere, each of whose hosts has clocks of its own: its agent runs under `under`, and takes the time of
     /// day to be `wrong_ms` later than it is.
-    ///
-    /// # Errors
-    /// It does not get there.
     pub async fn with_clocks(clocks: Vec<(Vec<String>, i64)>) -> Result<Self> {
         let mut stage = Self::set(clocks.len()).await?;
         for (agent, (under, wrong_ms)) in stage.fleet.agents.iter_mut().zip(clocks) {
@@ -41,9 +38,6 @@ impl Stage {
     }
 
     /// A fleet that runs release 1 everywhere, and whose hosts have their state on small disks of their own.
-    ///
-    /// # Errors
-    /// It does not get there.
     pub async fn with_disks(hosts: usize) -> Result<(Self, Vec<Disk>)> {
         let mut stage = Self::set(hosts).await?;
         let disks = stage.fleet.agents.iter().map(Disk::of).collect::<Result<_>>()?;
@@ -54,18 +48,12 @@ impl Stage {
     }
 
     /// A host goes down with all that runs on it, and comes up: its agent is started, and finds that nothing of before means anything.
-    ///
-    /// # Errors
-    /// The agent cannot be ended or started.
     pub fn reboot(&mut self, number: usize) -> Result<()> {
         self.power_off(number)?;
         self.fleet.start(number)
     }
 
     /// The first half of [`Self::reboot`].
-    ///
-    /// # Errors
-    /// The agent cannot be ended.
     pub fn power_off(&mut self, number: usize) -> Result<()> {
         // First the agent, and then again what it may have started while it was being ended.
         if self.fleet.agents[number].runs() {
@@ -79,9 +67,6 @@ impl Stage {
     }
 
     /// A fleet that runs release 1 everywhere, whose agents reach each other through proxies.
-    ///
-    /// # Errors
-    /// It does not get there.
     pub async fn wired(hosts: usize) -> Result<(Self, Wires)> {
         let balancer = Server::start(Options::default()).await.context("start the balancer")?;
         let mut stage = Self::build(hosts, Some(balancer), "", "", Fleet::proxied)?;

@@ -21,7 +21,7 @@ async fn at_rest_the_leader_asks_for_all_and_without_one_a_host_asks_for_itself(
     let leader = stage.fleet.status().await?.leader.context("a leader")?;
     cloud.control.reset_calls().await?;
     let calls = within("the leader to have asked three times", async || {
-        asked(&cloud).await.ok().filter(|calls| calls.get(&leader).is_some_and(|calls| 3 <= *calls))
+        asked(&cloud).await.ok().filter(|calls| calls.get(&leader).is_some_and(|calls| *calls >= 3))
     })
     .await?;
     // Each may have asked for itself just after its change.

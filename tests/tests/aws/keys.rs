@@ -29,7 +29,8 @@ pub(crate) struct World {
 impl World {
     /// Its hosts have certificates, and are not started.
     async fn new(hosts: usize) -> Result<Self> {
-        let (cloud, issuer) = (Cloud::start(&quick()).await?, Issuer::start().await?);
+        let cloud = Cloud::start(&quick()).await?;
+        let issuer = Issuer::start().await?;
         let stage = Stage::in_cloud(hosts, &cloud, "").await?;
         let people = format!(
             "role = 'admin'\naws = 'arn:aws:iam::{ACCOUNT}:user/engineer'\n\
@@ -114,8 +115,8 @@ impl World {
     }
 
     async fn push(&self, who: &Who, at: usize, name: &str) -> Result<()> {
-        let (source, policy) =
-            (self.stage.release(&Recipe::good(name))?, self.stage.dir().join("policy.toml"));
+        let source = self.stage.release(&Recipe::good(name))?;
+        let policy = self.stage.dir().join("policy.toml");
         fs::write(&policy, "max_unavailable = 6\nsoak = '0s'\nwave_soak = '0s'\n")?;
         let push = format!("push {source} --service web --policy {} --wait", policy.display());
         ends_with(&self.stage, who, at, &push, (0, "completed")).await.map(drop)
@@ -218,7 +219,8 @@ async fn without_sts_keys_are_renewed_and_known_everywhere_and_a_certificate_get
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_key_waits_for_a_removal_and_a_backup_brings_no_key_back() -> Result<()> {
     let mut world = World::by_aws(3).await?;
-    let (host, first) = (world.stage.fleet.agents[2].host.clone(), world.key(2).await?);
+    let host = world.stage.fleet.agents[2].host.clone();
+    let first = world.key(2).await?;
     let guest = world.cloud.control.make_key(&NewKey::user("guest")).await?;
     let guest = world.user(&[("AWS_ACCESS_KEY_ID", &guest.id), ("AWS_SECRET_ACCESS_KEY", &guest.secret)]);
     ends_with(&world.stage, &guest, 0, "whoami", (0, "aws.guest, viewer")).await?;
@@ -255,7 +257,8 @@ async fn a_fleet_goes_from_certificates_to_aws_and_back_host_by_host() -> Result
     let mut world = World::new(3).await?;
     world.stage.fleet.start_all()?;
     world.stage.fleet.formed().await?;
-    let (both, by_aws) = ("['aws', 'FOLDER']", world.admin.clone());
+    let both = "['aws', 'FOLDER']";
+    let by_aws = world.admin.clone();
     let steps = [(both, Vec::new()), ("'aws'", by_aws.clone()), (both, by_aws), ("'FOLDER'", Vec::new())];
     for (step, (tls, who)) in steps.into_iter().enumerate() {
         for number in 0..3 {

@@ -79,7 +79,7 @@ async fn instances_find_each_other_by_tags_and_roll_behind_an_alb_without_a_fail
     assert!(totals.releases.contains_key(&release), "{totals:#?}");
     let counters = cloud.counters().await?;
     assert_eq!(counters.failed(), 0, "{counters:?}");
-    assert!(2 <= cloud.healthy_min().await?, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
     for action in ["RegisterTargets", "DeregisterTargets"] {
         let of = |count: &&fakeaws::CallCount| count.action == format!("elasticloadbalancing:{action}");
         let counts: Vec<u64> = calls.iter().filter(of).map(|count| count.calls).collect();
@@ -179,7 +179,7 @@ async fn answers_from_the_past_lose_no_request() -> Result<()> {
     stage.serve(&Recipe::good("release-2")).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(2 <= cloud.healthy_min().await?, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
     Ok(())
 }
 
@@ -204,7 +204,7 @@ async fn agents_that_are_killed_while_they_drain_and_join_go_on_and_lose_no_requ
     let totals = load.stop().await;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(2 <= cloud.healthy_min().await?, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
     Ok(())
 }
 
@@ -242,8 +242,8 @@ async fn a_terminated_instance_departs_and_a_new_one_joins_and_takes_traffic() -
     let new = stage.fleet.add()?;
     cloud.launch(&stage.fleet.agents[new]).await?;
     stage.fleet.start(new)?;
-    let (host, release) =
-        (stage.fleet.agents[new].host.clone(), first.release.clone().context("a release")?.id);
+    let host = stage.fleet.agents[new].host.clone();
+    let release = first.release.clone().context("a release")?.id;
     within("the new instance to be a healthy target", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
         targets.into_iter().find(|target| target.id == host && target.state == "healthy")
@@ -368,7 +368,7 @@ async fn a_fleet_comes_from_nothing_to_in_service_by_an_object_in_s3_and_is_told
     let leader = status.leader.context("a leader")?;
     cloud.control.reset_calls().await?;
     let some =
-        async || readers(&cloud).await.ok().filter(|readers| readers.iter().any(|(_, calls)| 2 < *calls));
+        async || readers(&cloud).await.ok().filter(|readers| readers.iter().any(|(_, calls)| *calls > 2));
     let readers = within("somebody reads the channel", some).await?;
     assert!(readers.len() == 1 && readers[0].0 == leader, "only {leader} reads: {readers:?}");
 

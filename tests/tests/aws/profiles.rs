@@ -97,7 +97,8 @@ impl User {
 
     /// Runs `whoami` without a saved key, so that it needs AWS credentials.
     async fn whoami(&self, expected: (i32, &str)) -> Result<String> {
-        let (settings, config) = (tempfile::tempdir_in(&self.home)?, self.home.join(".aws/config"));
+        let settings = tempfile::tempdir_in(&self.home)?;
+        let config = self.home.join(".aws/config");
         let environment = self.world.user(&[
             ("HOME", &self.home.to_string_lossy()),
             ("XDG_CONFIG_HOME", &settings.path().to_string_lossy()),
@@ -142,7 +143,8 @@ async fn a_single_sign_on_profile_works_until_its_session_expires() -> Result<()
 async fn an_aws_login_profile_works_until_its_session_expires() -> Result<()> {
     let user = User::with(&format!("login_session = {LOGIN_SESSION}")).await?;
     // A P-256 key whose bytes are all 1.
-    let (label, der) = ("EC PRIVATE KEY", format!("MCUCAQEEIAEB{}", "AQEB".repeat(10)));
+    let label = "EC PRIVATE KEY";
+    let der = format!("MCUCAQEEIAEB{}", "AQEB".repeat(10));
     let dpop_key = format!("-----BEGIN {label}-----\n{der}\n-----END {label}-----\n");
     let expired = (5, "if your session has expired, run `aws login --profile work`");
     for (secret, expires, refresh, expected) in [

@@ -30,7 +30,7 @@ async fn taken_away(cloud: &Cloud, stage: &mut Stage, number: usize) -> Result<T
     let taken = stage.fleet.agents[number].host.clone();
     within("it to have requests in flight", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
-        targets.into_iter().find(|target| target.id == taken && 4 < target.in_flight)
+        targets.into_iter().find(|target| target.id == taken && target.in_flight > 4)
     })
     .await?;
     cloud.control.scale_in(&taken).await?;
@@ -65,7 +65,7 @@ async fn a_group_that_scales_in_cuts_off_no_request_as_the_host_leaves_by_itself
     let fault = Fault::of("imds:meta-data/autoscaling/*", FaultKind::Denied).by(&unaware);
     cloud.control.add_fault(&fault).await?;
     let totals = taken_away(&cloud, &mut stage, 1).await?;
-    assert!(0 < totals.failed, "the load would not notice: {totals:#?}");
+    assert!(totals.failed > 0, "the load would not notice: {totals:#?}");
     Ok(())
 }
 

@@ -32,7 +32,8 @@ impl Host {
     /// The page's host, with a first release.
     async fn start() -> Result<Self> {
         let mut site = Site::new(Stage::headless(1, "")?).await?;
-        let (ip, address) = (site.ip(), SocketAddr::new(site.ip(), CADDY_PORT));
+        let ip = site.ip();
+        let address = SocketAddr::new(site.ip(), CADDY_PORT);
         // Another user may have no access to the virtual environment.
         site.use_services(PAGE, &format!("environment.DEMO_BIND = '{ip}'"))?;
         site.record_steps().await?;
@@ -85,7 +86,8 @@ impl Host {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_services_stop_and_migrate_once_but_only_after_a_backup() -> Result<()> {
     let host = Host::start().await?;
-    let (site, load) = (&host.site, load(host.address));
+    let site = &host.site;
+    let load = load(host.address);
     host.build("body", RENAME)?;
     site.follow(PAGE, "Deploy", 0).await?;
     host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
@@ -131,7 +133,8 @@ async fn a_failed_release_keeps_its_logs_apart_from_the_restored_one() -> Result
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     let host = Host::start().await?;
-    let (site, first) = (&host.site, host.site.release().await?);
+    let site = &host.site;
+    let first = host.site.release().await?;
     host.build("body", RENAME)?;
     site.write("dist/bin/serve", BROKEN)?;
     site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 1\n")?;
@@ -159,7 +162,8 @@ async fn follow(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_printed_commands_restore_the_database_after_two_failed_fixes() -> Result<()> {
     let host = Host::start().await?;
-    let (site, first) = (&host.site, host.site.release().await?);
+    let site = &host.site;
+    let first = host.site.release().await?;
     site.run("psql -c \"INSERT INTO notes (text) VALUES ('precious')\"", 0).await?;
     for half in [RENAME, "DELETE FROM notes", "DROP TABLE notes"] {
         host.build("body", &format!("{half}; COMMIT; SELECT 1/0"))?;

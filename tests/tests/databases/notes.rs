@@ -49,7 +49,8 @@ impl Site {
 
     /// Writes a program that runs `script` under step.sh.
     pub(crate) fn write_step(&self, path: &str, name: &str, script: &str) -> Result<()> {
-        let (gates, step) = (self.path("/gates"), self.path("/step"));
+        let gates = self.path("/gates");
+        let step = self.path("/step");
         self.write(&format!("{path}.real"), script)?;
         self.write(path, &format!("#!/bin/sh\nGATES={gates:?} exec {step:?} {name} \"$0.real\"\n"))
     }

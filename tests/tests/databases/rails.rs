@@ -20,7 +20,8 @@ const PROXY_PORT: u16 = 8000;
 
 /// Starts HAProxy with the lines that `deployinatord check` prints on each host.
 async fn start_haproxy(site: &Site) -> Result<Child> {
-    let (ip, mut backend) = (site.ip(), Vec::new());
+    let ip = site.ip();
+    let mut backend = Vec::new();
     for agent in &site.stage.fleet.agents {
         let said = OneDaemon::new(site.stage.agent_program(), &agent.config).checks().await?.said;
         let snippet = said.split_once("# HAProxy").context("a snippet")?.1.lines().skip(1);

@@ -14,7 +14,8 @@ const ROLLBACK: &str = "deployinator rollback --wait";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result<()> {
     let mut site = Site::before_rename().await?;
-    let (first, load) = (site.release().await?, site.start_load()?);
+    let first = site.release().await?;
+    let load = site.start_load()?;
     site.run(PUSH, 0).await?;
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id", "text"]);
     site.run(ROLLBACK, 0).await?;

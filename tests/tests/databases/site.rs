@@ -115,7 +115,9 @@ impl Site {
 
     /// Runs a script in the project, and returns its output. It must exit with `code`.
     pub(crate) async fn run(&self, script: &str, code: i32) -> Result<String> {
-        let (cli, venv, started) = (self.stage.fleet.cli(), venv()?, Instant::now());
+        let cli = self.stage.fleet.cli();
+        let venv = venv()?;
+        let started = Instant::now();
         let programs = Path::new(cli.get_program()).parent().context("the programs' folder")?;
         let mut shell = Command::new("sh");
         shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(self.path(""));

@@ -27,9 +27,10 @@ async fn root_in_an_image_is_nobody_on_the_host() -> Result<()> {
     let (_, program) = pids(&mut stage).await?;
     let state = stage.fleet.agents[0].state.display().to_string();
     let [web, worker] = ["web", "worker"].map(|name| sh(&format!("cat {state}/images/{name}/first-id")));
-    let (web, worker): (u32, u32) = (web?.trim().parse()?, worker?.trim().parse()?);
+    let web: u32 = web?.trim().parse()?;
+    let worker: u32 = worker?.trim().parse()?;
     assert_eq!(fs::metadata(format!("/proc/{program}"))?.uid(), web);
-    assert!(65_536 <= web.abs_diff(worker) && sh(&format!("getent passwd {web}")).is_err());
+    assert!(web.abs_diff(worker) >= 65_536 && sh(&format!("getent passwd {web}")).is_err());
 
     assert_eq!(
         inside(&stage, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
@@ -176,14 +177,15 @@ async fn a_probe_whose_container_cannot_start_does_not_quarantine_the_release() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no_variables() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
-    let (folders, runc) =
-        ([open_folder(&stage, "tools1")?, open_folder(&stage, "tools2")?], sh("command -v runc")?);
+    let folders = [open_folder(&stage, "tools1")?, open_folder(&stage, "tools2")?];
+    let runc = sh("command -v runc")?;
     for (agent, folder) in stage.fleet.agents.iter_mut().zip(&folders) {
         agent.environment.push(("PATH".into(), folder.display().to_string()));
     }
     let mut stage = start(stage, "").await?;
     let leader = stage.leader().await?;
-    let (tools, other) = (&folders[1 - leader], &stage.fleet.agents[1 - leader]);
+    let tools = &folders[1 - leader];
+    let other = &stage.fleet.agents[1 - leader];
     let mut daemon = OneDaemon::new(stage.agent_program(), &other.config);
     daemon.environment.clone_from(&other.environment);
     assert!(daemon.checks().await?.said.contains("runc is not installed; "));

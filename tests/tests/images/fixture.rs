@@ -29,7 +29,8 @@ pub(crate) fn sh(script: &str) -> Result<String> {
 }
 
 fn build_base() -> Result<Vec<u8>> {
-    let (service, busybox) = (Programs::find()?.service.display().to_string(), sh("command -v busybox")?);
+    let service = Programs::find()?.service.display().to_string();
+    let busybox = sh("command -v busybox")?;
     let stripped = tempfile::NamedTempFile::new()?;
     sh(&format!("strip -o {} {service}", stripped.path().display()))?;
     let mut layer =

@@ -31,7 +31,8 @@ async fn two_services_update_migrate_once_and_roll_back_under_load() -> Result<(
         "migrate = ['sh', '-c', 'cat name >> /shared/migrations']\n{WEB}[service.worker]\ncommand = ['sleep', '1000']"
     );
     deploy(&stage, "one", &manifest, &json!({})).await?;
-    let (first, load) = (completed(&stage).await?, stage.load()?);
+    let first = completed(&stage).await?;
+    let load = stage.load()?;
     let said = deploy(&stage, "two", &manifest, &json!({})).await?;
     assert!(said.contains("uploaded 1 of 2 layers"), "{said}");
     assert_eq!(shell(&stage, "worker", "cat name").output().await?.stdout, b"two");
@@ -51,7 +52,8 @@ async fn two_services_update_migrate_once_and_roll_back_under_load() -> Result<(
 async fn an_exposed_port_is_enough_and_the_container_outlives_agent_and_keeper() -> Result<()> {
     let mut stage = start(Stage::set(1).await?, "").await?;
     deploy(&stage, "one", "", &json!({ "ExposedPorts": { "80/tcp": {}, "8250/tcp": {} } })).await?;
-    let (release, before) = (completed(&stage).await?, pids(&mut stage).await?);
+    let release = completed(&stage).await?;
+    let before = pids(&mut stage).await?;
     let keeper = keeper_of(&stage.fleet.agents[0])?;
     stage.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
@@ -89,7 +91,9 @@ async fn beside_instances_and_a_command_probe_work() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_archive_in_a_channel_rolls_out_once_it_is_signed() -> Result<()> {
-    let (stage, pointer, files) = (Stage::set(1).await?, Web::start().await?, Files::start().await?);
+    let stage = Stage::set(1).await?;
+    let pointer = Web::start().await?;
+    let files = Files::start().await?;
     let dir = stage.dir().display().to_string();
     sh(&format!("cd {dir}; ssh-keygen -q -t ed25519 -N '' -f ann; echo \"ann $(cat ann.pub)\" > signers"))?;
     let keys = format!(

@@ -24,11 +24,9 @@ fn sleeper(name: &str, manifest: &str) -> fake::Image {
 /// Starts a registry on the first host's address. Also returns the variable with which skopeo accepts its plain HTTP.
 async fn registry(stage: &Stage) -> Result<(Child, SocketAddr, (String, String))> {
     let address = TcpListener::bind((stage.fleet.agents[0].address.ip(), 0))?.local_addr()?;
-    let (dir, config, trust) = (
-        stage.dir().display(),
-        stage.dir().join("registry.yml"),
-        stage.dir().join(".config/containers/registries.conf"),
-    );
+    let dir = stage.dir().display();
+    let config = stage.dir().join("registry.yml");
+    let trust = stage.dir().join(".config/containers/registries.conf");
     fs::write(
         &config,
         format!(
@@ -53,7 +51,8 @@ async fn registry(stage: &Stage) -> Result<(Child, SocketAddr, (String, String))
 async fn every_source_gives_the_same_release() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
     let saved = save(&stage, &sleeper("one", &format!("migrate = ['true']\n{HEADLESS}")))?;
-    let (dir, tools) = (stage.dir().display().to_string(), open_folder(&stage, "tools")?);
+    let dir = stage.dir().display().to_string();
+    let tools = open_folder(&stage, "tools")?;
     let (_registry, address, trust) = registry(&stage).await?;
     sh(&format!(
         "cd {dir}; copy() {{ skopeo copy --quiet --dest-tls-verify=false docker-archive:{saved} \"$@\"; }}
@@ -98,8 +97,8 @@ async fn every_source_gives_the_same_release() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_hosts_platform_is_chosen_and_another_one_is_refused() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
-    let (own, foreign) =
-        (Platform::own(), fake::Image { architecture: "s390x".into(), ..sleeper("foreign", HEADLESS) });
+    let own = Platform::own();
+    let foreign = fake::Image { architecture: "s390x".into(), ..sleeper("foreign", HEADLESS) };
     let push = format!("push {}", save(&stage, &foreign)?);
     ends_with(&stage, &[], 0, &push, (5, &format!("docker build --platform {own}"))).await?;
     done(&stage, &[0], &format!("{push} --platform linux/s390x")).await?;
@@ -119,7 +118,8 @@ async fn the_hosts_platform_is_chosen_and_another_one_is_refused() -> Result<()>
 async fn a_manifest_can_come_from_a_file_and_is_part_of_the_release() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
     let config = json!({ "Cmd": ["sleep", "1000"], "Volumes": { "/data": {} } });
-    let (saved, file) = (save(&stage, &image("one", HEADLESS, &config))?, stage.dir().join("other.toml"));
+    let saved = save(&stage, &image("one", HEADLESS, &config))?;
+    let file = stage.dir().join("other.toml");
     let said = done(&stage, &[0], &format!("push {saved} --wait")).await?;
     assert!(said.contains("VOLUME \"/data\" is read-only"), "{said}");
     let first = completed(&stage).await?;
@@ -154,7 +154,7 @@ async fn a_manifest_can_come_from_a_file_and_is_part_of_the_release() -> Result<
 #[tokio::test(flavor = "multi_thread")]
 async fn a_low_port_of_the_host_is_refused() -> Result<()> {
     let lowest: u16 = fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start")?.trim().parse()?;
-    let Some(port) = lowest.checked_sub(1).filter(|port| 0 < *port) else {
+    let Some(port) = lowest.checked_sub(1).filter(|port| *port > 0) else {
         tests::skipped("every account may use every port here");
         return Ok(());
     };

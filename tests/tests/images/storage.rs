@@ -51,7 +51,8 @@ fn describe(root: &str, first_id: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_unpacked_tree_is_that_of_umoci() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
-    let (dir, state) = (stage.dir().display().to_string(), stage.fleet.agents[0].state.display().to_string());
+    let dir = stage.dir().display().to_string();
+    let state = stage.fleet.agents[0].state.display().to_string();
     let mut image = image("one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] }));
     image.layers.extend(unusual_layers(&dir));
     image.write_layout(&stage.dir().join("layout"));
@@ -86,7 +87,8 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
         .replace("kind = \"directory\"", "kind = \"directory\"\nkeep_releases = 2")?;
     let stage = start(stage, "").await?;
-    let (state, config) = (stage.fleet.agents[0].state.clone(), json!({ "Cmd": ["sleep", "1000"] }));
+    let state = stage.fleet.agents[0].state.clone();
+    let config = json!({ "Cmd": ["sleep", "1000"] });
     let mut inodes = Vec::new();
     for name in ["one", "two", "three", "four", "five"] {
         deploy(&stage, name, HEADLESS, &config).await?;

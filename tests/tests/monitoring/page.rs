@@ -150,7 +150,8 @@ async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<
     let mut stage = Stage::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
-    let (broken, bob) = (stage.dir().join("broken"), stage.dir().join("bob"));
+    let broken = stage.dir().join("broken");
+    let bob = stage.dir().join("bob");
     let first = format!("if [ -e '{}' ]; then echo 'disk is full'; exit 3; fi", broken.display());
     stage.serve(&Recipe { first, ..Recipe::good("first") }).await?;
     demo::trust::person("bob", &bob)?;

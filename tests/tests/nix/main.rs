@@ -98,7 +98,8 @@ async fn a_link_and_the_output_of_a_build_are_pushed_with_where_they_come_from()
     let nixery = Home(Nixery::new());
     let mut stage = formed(&nixery, 1).await?;
     let runs = nixery.path("runs");
-    let (first, second) = (nixery.offer(&recipe(&runs)?), nixery.offer(&recipe(&runs)?));
+    let first = nixery.offer(&recipe(&runs)?);
+    let second = nixery.offer(&recipe(&runs)?);
     let policy = nixery.path("policy.toml");
     fs::write(&policy, "soak = \"200ms\"\n")?;
     let link = nixery.path("result");
@@ -163,11 +164,11 @@ async fn how_far_staging_is_can_be_watched() -> Result<()> {
     let first = stage
         .fleet
         .wait_for("the host says how far it is", PATIENCE, |status| {
-            of(status).is_some_and(|staging| 0 < staging.bytes_done)
+            of(status).is_some_and(|staging| staging.bytes_done > 0)
         })
         .await?;
     let first = of(&first).context("it was there")?;
-    ensure!(first.release == release && first.paths == 1 && 16 << 20 <= first.bytes, "{first:?}");
+    ensure!(first.release == release && first.paths == 1 && first.bytes >= 16 << 20, "{first:?}");
     let further = stage
         .fleet
         .wait_for("it is further", PATIENCE, |status| {
@@ -211,7 +212,7 @@ async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_t
         let begun = |status: &v1::StatusResponse| {
             web(status)
                 .and_then(|web| web.hosts.first()?.staging.as_ref())
-                .is_some_and(|staging| 0 < staging.bytes_done)
+                .is_some_and(|staging| staging.bytes_done > 0)
         };
         stage.fleet.wait_for("a part of it is here", PATIENCE, begun).await?;
         let filler = disk.join("filler");

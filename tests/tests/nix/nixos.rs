@@ -68,7 +68,8 @@ impl Bench {
 
     /// Runs a program of Nix on a file of `nixos/tests`.
     fn run_on(&self, file: &str, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
-        let (host, library) = (format!("{ROOT}/nixos/tests/{file}"), format!("import {library}"));
+        let host = format!("{ROOT}/nixos/tests/{file}");
+        let library = format!("import {library}");
         let programs = self.nixery.path("programs");
         let mut args = vec![host.as_str(), "--arg", "lib", &library, "--arg", "module", module];
         args.extend(["--argstr", "programs", text(&programs), "--option", "sandbox", "false"]);

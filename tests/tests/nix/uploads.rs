@@ -39,8 +39,8 @@ fn start_host(stage: &mut Stage, nixery: &Nixery, number: usize) -> Result<()> {
 
 /// Runs a script in the home directory of the spare host.
 async fn on_builder(stage: &Stage, nixery: &Nixery, script: &str) -> Result<String> {
-    let (cli, mut shell): (Command, _) =
-        (stage.fleet.cli(), tokio::process::Command::from(nixery.command("sh")));
+    let cli: Command = stage.fleet.cli();
+    let mut shell = tokio::process::Command::from(nixery.command("sh"));
     let programs = Path::new(cli.get_program()).parent().context("a folder")?;
     shell.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     shell.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
@@ -72,7 +72,8 @@ async fn a_git_hook_uploads_a_closure_and_two_signatures_release_it() -> Result<
         let library = nixery.build(&Recipe { pad: 1, ..Recipe::default() });
         ends_with(&stage, &[], 0, &format!("push {library}"), (5, "--nix-key")).await?;
 
-        let (serve, mut served) = (format!("exec {}", Programs::find()?.service.display()), Vec::new());
+        let serve = format!("exec {}", Programs::find()?.service.display());
+        let mut served = Vec::new();
         for (name, uploaded) in [("first", "uploaded 2 of 2 store paths"), ("second", "uploaded 1 of 2 store paths")] {
             let arguments = format!(r#"name = "{name}"; serve = "{serve}"; migrate = ""; pad = "0"; dep = "{library}";"#);
             fs::write(nixery.path("home/web/default.nix"), format!("import ./release.nix {{ {arguments} }}"))?;

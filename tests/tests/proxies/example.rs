@@ -84,7 +84,8 @@ impl Host {
     async fn start() -> Result<Self> {
         let stage = Stage::headless(1, "")?;
         let user = User { home: stage.dir().join("home"), ip: stage.fleet.agents[0].address.ip() };
-        let (home, channel) = (&user.home, Web::start().await?);
+        let home = &user.home;
+        let channel = Web::start().await?;
         install_programs(&home.join(".local/bin"))?;
         install(&[&Programs::find()?.service], &home.join(".local/bin"))?;
         install(&[Path::new(NGINX_TARGET)], &home.join(".local/share/deployinator/nginx"))?;
@@ -115,7 +116,8 @@ impl Host {
 
     /// Publishes a release as CI does, and returns the exit code of `watch` on the host. The release cannot start while `~/NAME.broken` exists.
     async fn publish(&self, name: &str, failing_instance: Option<u16>) -> Result<i32> {
-        let (home, ip) = (self.user.home.display(), self.user.ip);
+        let home = self.user.home.display();
+        let ip = self.user.ip;
         let mut recipe = abrupt(name, None);
         recipe.first += &format!(" DEMO_BIND={ip}\n[ ! -e {home}/{name}.broken ] || exit 1");
         if let Some(instance) = failing_instance {
@@ -123,8 +125,8 @@ impl Host {
         }
         let release = self.stage.release(&recipe)?;
         // The user may have no access to the build's folder.
-        let (serve, program) =
-            (Path::new(&release).join("bin/serve"), self.stage.dir().join(format!("web-{name}")));
+        let serve = Path::new(&release).join("bin/serve");
+        let program = self.stage.dir().join(format!("web-{name}"));
         let built = Programs::find()?.service.display().to_string();
         fs::write(
             &program,
@@ -185,7 +187,8 @@ async fn fewest_serving(servers: PathBuf, ip: IpAddr, mut stop: oneshot::Receive
 #[tokio::test(flavor = "multi_thread")]
 async fn one_host_without_root_keeps_two_of_three_instances_serving() -> Result<()> {
     let host = Host::start().await?;
-    let (servers, ip) = (host.user.home.join(SERVERS), host.user.ip);
+    let servers = host.user.home.join(SERVERS);
+    let ip = host.user.ip;
     assert_eq!(host.publish("first", None).await?, 0);
     let first = serving(&servers, ip).await?;
     let traffic = Traffic::start(host.nginx.address);

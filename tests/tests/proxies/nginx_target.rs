@@ -70,7 +70,7 @@ impl Nginx {
     /// Waits until nginx passes a request on to the target.
     async fn accept(&self) -> Result<TcpStream> {
         let (mut connection, _) = tokio::time::timeout(tests::PATIENCE, self.target.accept()).await??;
-        ensure!(0 < connection.read(&mut [0; 4096]).await?, "no request");
+        ensure!(connection.read(&mut [0; 4096]).await? > 0, "no request");
         Ok(connection)
     }
 }
@@ -83,7 +83,7 @@ async fn a_target_drains_while_an_old_worker_can_still_send_it_a_request() -> Re
     client
         .write_all(b"POST / HTTP/1.1\r\nHost: web\r\nContent-Length: 4\r\nExpect: 100-continue\r\n\r\n")
         .await?;
-    ensure!(0 < client.read(&mut [0; 4096]).await?, "no 100 Continue");
+    ensure!(client.read(&mut [0; 4096]).await? > 0, "no 100 Continue");
     nginx.expect("leave", 0, "").await?;
     nginx.expect("health", 0, "draining").await?;
 
@@ -118,7 +118,8 @@ async fn concurrent_calls_lose_no_change() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_reload_restores_the_file() -> Result<()> {
     let nginx = Nginx::start().await?;
-    let (before, include) = (fs::read_to_string(nginx.servers())?, format!("include {:?};", nginx.servers()));
+    let before = fs::read_to_string(nginx.servers())?;
+    let include = format!("include {:?};", nginx.servers());
     // `nginx -T` accepts a port that is in use, but the master does not.
     let port_in_use = format!("{include} }} server {{ listen {};", nginx.target.local_addr()?);
     for (upstream, code, cause) in [

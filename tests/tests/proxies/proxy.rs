@@ -48,7 +48,9 @@ impl Kind {
 
     /// A complete configuration around `upstreams`. It adds no retries: those are for `upstreams` to choose.
     fn configuration(self, dir: &Path, address: SocketAddr, upstreams: &str) -> String {
-        let (dir, ip, port) = (dir.display(), address.ip(), address.port());
+        let dir = dir.display();
+        let ip = address.ip();
+        let port = address.port();
         match self {
             // Its own source address tells this balancer from another one on the machine.
             Self::Haproxy => format!(
@@ -136,7 +138,7 @@ impl Proxy {
         let mut sent: Option<Instant> = None;
         let has_reloaded = async || {
             // HAProxy ignores the signal for a moment after each reload.
-            if count() == before && sent.is_none_or(|sent| SIGNAL_AGAIN < sent.elapsed()) {
+            if count() == before && sent.is_none_or(|sent| sent.elapsed() > SIGNAL_AGAIN) {
                 signal(Pid::from_child(&self.child), reload).ok()?;
                 sent = Some(Instant::now());
             }

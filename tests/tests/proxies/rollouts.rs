@@ -28,7 +28,7 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     ensure!(traffic.failed() == 0, "requests failed before the rollout");
     site.roll_out("good").await?;
     let [_, long] = traffic.stop().await;
-    ensure!(0 < long.failed, "no request failed, so the other tests prove nothing: {long:#?}");
+    ensure!(long.failed > 0, "no request failed, so the other tests prove nothing: {long:#?}");
     Ok(())
 }
 
@@ -36,14 +36,16 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_behind_two_balancers_with_different_intervals() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
-    let (stage, usual) = (&site.stage, format!("health_interval {INTERVAL_MS}ms"));
+    let stage = &site.stage;
+    let usual = format!("health_interval {INTERVAL_MS}ms");
     let snippet = upstreams::from_snippets(Kind::Caddy, stage).await?;
     ensure!(snippet.contains(&usual), "{snippet}");
     let slower = snippet.replace(&usual, "health_interval 2500ms");
     let second =
         Proxy::start(Kind::Caddy, &stage.dir().join("second"), spare_address(stage, 2)?, &slower).await?;
 
-    let (fast, slow) = (site.traffic(), Traffic::start(second.address));
+    let fast = site.traffic();
+    let slow = Traffic::start(second.address);
     // The responder needs two of its checks to learn its pace.
     slow.flows().await?;
     slow.flows().await?;

@@ -172,8 +172,9 @@ fn use_check(stage: &Stage) -> Result<()> {
 /// Sets up the shipped script for the stage's only host, and returns the content of nginx's `upstream` block.
 fn use_nginx_target(stage: &Stage) -> Result<String> {
     let dir = proxy_dir(stage);
-    let (servers, pid, configuration) =
-        (dir.join("web.servers"), dir.join("nginx.pid"), Proxy::configuration_in(&dir));
+    let servers = dir.join("web.servers");
+    let pid = dir.join("nginx.pid");
+    let configuration = Proxy::configuration_in(&dir);
     fs::create_dir_all(&dir)?;
     let ip = stage.fleet.agents[0].address.ip();
     fs::write(&servers, format!("server {ip}:{SERVICE_PORT} max_fails=0 down;\n"))?;

@@ -218,7 +218,8 @@ mod tests {
     #[test]
     fn the_ipv6_address_is_that_of_the_first_interface_in_whatever_order_they_come() {
         let ip = |text: &str| text.parse::<IpAddr>().ok();
-        let (first, second) = ((Some(0), ip("fd00::1")), (Some(1), ip("fd00::2")));
+        let first = (Some(0), ip("fd00::1"));
+        let second = (Some(1), ip("fd00::2"));
         assert_eq!(of_first_interface([second, first]), ip("fd00::1"));
         assert_eq!(of_first_interface([second, (Some(0), None)]), None, "its agent knows of no other");
         assert_eq!(of_first_interface([(None, ip("fd00::3"))]), None);

@@ -215,10 +215,9 @@ mod tests {
     fn the_guide_has_this_policy() {
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/guide/aws.md");
         let page = std::fs::read_to_string(&file).expect("the guide is there");
-        let (begin, end) = (
-            "<!-- The policy is generated. To write it again: UPDATE_DOCS=1 cargo test -p aws -->\n```json\n",
-            "```\n",
-        );
+        let begin =
+            "<!-- The policy is generated. To write it again: UPDATE_DOCS=1 cargo test -p aws -->\n```json\n";
+        let end = "```\n";
         let at = page.find(begin).expect("the guide has a place for it") + begin.len();
         let to = at + page[at..].find(end).expect("and an end of it");
         if std::env::var_os("UPDATE_DOCS").is_some() {

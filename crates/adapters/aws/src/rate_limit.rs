@@ -138,7 +138,7 @@ mod tests {
                 assert!((m - n + 1) as f64 <= most, "{} calls in {:?}", m - n + 1, *last - *first);
             }
         }
-        assert!(100 < made.len(), "{}", made.len());
+        assert!(made.len() > 100, "{}", made.len());
     }
 
     #[test]

@@ -93,7 +93,8 @@ mod tests {
     use super::*;
 
     fn hook(name: &str) -> Hook {
-        let (transition, timeout) = (TERMINATING.to_owned(), Duration::from_secs(300));
+        let transition = TERMINATING.to_owned();
+        let timeout = Duration::from_secs(300);
         Hook { name: name.into(), transition, timeout }
     }
 

@@ -236,7 +236,8 @@ mod tests {
     fn a_list_is_read_as_it_was_written_and_never_as_that_of_another_release() {
         let mut listing = golden();
         listing.0[1].others = 0;
-        let (bytes, release) = (listing.to_bytes(), listing.id());
+        let bytes = listing.to_bytes();
+        let release = listing.id();
         assert_eq!(Listing::read(&bytes, &release), Some(listing));
         assert_eq!(Listing::read(&bytes, &Listing::default().id()), None);
         for length in 0..bytes.len() {

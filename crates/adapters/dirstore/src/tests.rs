@@ -165,7 +165,8 @@ async fn obeys_the_contract() {
 #[tokio::test]
 async fn the_content_makes_the_id_and_nothing_else() {
     let fixture = TestStore::new().await;
-    let (one, two) = (fixture.release(), fixture.release());
+    let one = fixture.release();
+    let two = fixture.release();
     for root in [&one, &two] {
         write(root, "bin/serve", "the same", 0o755);
         fs::create_dir(root.join("empty")).unwrap();
@@ -365,7 +366,8 @@ async fn what_is_no_release_is_not_listed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_attempts_at_once_do_not_meet() {
     let fixture = TestStore::new().await;
-    let (one, two) = (fixture.resolve(&fixture.release()).await, fixture.resolve(&fixture.release()).await);
+    let one = fixture.resolve(&fixture.release()).await;
+    let two = fixture.resolve(&fixture.release()).await;
     let store = &fixture.store;
     let no_progress = Progress::ignored();
     let staged = tokio::join!(

@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn what_is_no_store_path_hears_why() {
-        let (bad_letter, short) = (HASH.replace('x', "e"), &HASH[1..]);
+        let bad_letter = HASH.replace('x', "e");
+        let short = &HASH[1..];
         for (text, expected) in [
             ("result".to_owned(), "it must be /nix/store/HASH-NAME"),
             ("/srv/web".to_owned(), "it must be /nix/store/HASH-NAME"),

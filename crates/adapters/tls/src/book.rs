@@ -282,7 +282,8 @@ mod tests {
     #[test]
     fn a_ban_outlasts_a_restart_and_an_older_excerpt() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, ban) = (dir.path().join("keys.json"), Ban::Key(ONE));
+        let file = dir.path().join("keys.json");
+        let ban = Ban::Key(ONE);
         Book::open(&file, "prod")
             .merge(&Excerpt { bans: [ban.clone()].into(), ..excerpt("c1", 9, &[]) }, |_| true);
         let book = Book::open(&file, "prod");

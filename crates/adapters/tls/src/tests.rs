@@ -48,7 +48,8 @@ async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Resul
 async fn read_greeting(mut connector: Connector, address: SocketAddr) -> Result<(String, Wire), String> {
     let uri: Uri = format!("http://{address}").parse().unwrap();
     let wire = connector.call(uri).await.map_err(|error| error.to_string())?;
-    let (mut wire, mut text) = (wire.into_inner(), String::new());
+    let mut wire = wire.into_inner();
+    let mut text = String::new();
     wire.read_to_string(&mut text).await.unwrap();
     Ok((text, wire))
 }
@@ -57,7 +58,8 @@ async fn read_greeting(mut connector: Connector, address: SocketAddr) -> Result<
 async fn both_ends_learn_who_the_other_one_is() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&host("Prod")).unwrap();
-    let (h1, h2) = (issue(&ca, Kind::Host, "h1", dir.path()), issue(&ca, Kind::Host, "h2", dir.path()));
+    let h1 = issue(&ca, Kind::Host, "h1", dir.path());
+    let h2 = issue(&ca, Kind::Host, "h2", dir.path());
     let ann = issue(&ca, Kind::Person, "ann", dir.path());
     for (caller, told) in [(h2, "spiffe://prod/host/h2"), (ann, "spiffe://prod/person/ann")] {
         let (address, served) = serve(h1.clone()).await;
@@ -130,7 +132,8 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
         let text = fs::read(dir.path().join(name).join("tls.crt")).unwrap();
         vec![CertificateDer::from_pem_slice(&text).unwrap()]
     };
-    let (h1, ann) = (chain("h1", Kind::Host), chain("ann", Kind::Person));
+    let h1 = chain("h1", Kind::Host);
+    let ann = chain("ann", Kind::Person);
     let now = UnixTime::now();
     let at = |days: i64| {
         let seconds = now.as_secs().checked_add_signed(days * i64::try_from(DAY).unwrap()).unwrap();

@@ -98,7 +98,8 @@ mod tests {
     use super::*;
 
     fn target(port: i32, zone: &str) -> Registration {
-        let (group, id) = ("arn:web".to_owned(), "10.0.0.1".to_owned());
+        let group = "arn:web".to_owned();
+        let id = "10.0.0.1".to_owned();
         Registration { group, id, port, zone: Some(zone.to_owned()), quic_server_id: None }
     }
 

@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn at_the_limit_a_new_offer_replaces_the_oldest() {
-        let (mut tracker, began) = (Tracker::default(), Instant::now());
+        let mut tracker = Tracker::default();
+        let began = Instant::now();
         let key =
             |number: usize| -> Key { ("web".parse().unwrap(), format!("dir-{number}").parse().unwrap()) };
         for number in 0..=MAX_OFFERS_PER_HOST {

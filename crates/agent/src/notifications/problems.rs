@@ -200,7 +200,8 @@ mod tests {
     }
 
     fn apply(fleet: &mut Fleet, change: OutboxChange) {
-        let (sequence, act) = (fleet.revision.0 + 1, Act::Outbox(change));
+        let sequence = fleet.revision.0 + 1;
+        let act = Act::Outbox(change);
         fleet.apply(Revision(sequence), &Command { proposer: "h1/x".into(), sequence, at: WallTime(0), act });
     }
 

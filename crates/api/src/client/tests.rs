@@ -56,7 +56,8 @@ async fn a_call_goes_to_the_next_agent_when_one_is_away() {
 
 #[tokio::test]
 async fn when_nobody_answers_every_try_is_named() {
-    let (one, two) = (closed_port().await, closed_port().await);
+    let one = closed_port().await;
+    let two = closed_port().await;
     let began = Instant::now();
     let error = client(&[&one, &two]).push(push()).await.unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
@@ -95,7 +96,8 @@ async fn a_refusal_is_final_and_keeps_its_next_step() {
 async fn no_quorum_names_who_is_missing_unless_another_agent_has_one() {
     let stale = Stale { reason: "h2 and h3 do not answer".into(), missing: Vec::new() };
     let script = || Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() };
-    let (one, two) = (FakeAgent::start(script()).await, FakeAgent::start(script()).await);
+    let one = FakeAgent::start(script()).await;
+    let two = FakeAgent::start(script()).await;
     let error = client(&[one.address(), two.address()]).push(push()).await.unwrap_err();
     assert!(matches!(error, ClientError::NoQuorum { .. }), "{error:?}");
     assert!(error.to_string().contains("h2 and h3 do not answer"), "{error}");
@@ -140,7 +142,8 @@ async fn what_a_leader_may_have_taken_is_told_as_such_and_not_as_a_lost_majority
     let result_unknown = || refusal::answer_lost("the leader's answer was lost");
     let script =
         || Script { push: Some(Err(result_unknown())), refusal: Some(result_unknown()), ..Script::default() };
-    let (one, two) = (FakeAgent::start(script()).await, FakeAgent::start(script()).await);
+    let one = FakeAgent::start(script()).await;
+    let two = FakeAgent::start(script()).await;
     let client = client(&[one.address(), two.address()]);
     let error = client.push(push()).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: true, .. }), "{error:?}");

@@ -254,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_label_tells_whose_a_line_is() {
-        let (web, plain) = ("web".parse::<ServiceName>().unwrap(), Paint { colored: false });
+        let web = "web".parse::<ServiceName>().unwrap();
+        let plain = Paint { colored: false };
         let mut columns = Columns::default();
         assert_eq!(columns.label(&web, &source(false), plain), "web h1 dir-01234567 #3   serve    │");
         let mut other = source(true);

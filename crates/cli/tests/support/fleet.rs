@@ -58,7 +58,8 @@ pub(crate) fn in_phase(word: RolloutWord) -> Option<RolloutPhase> {
 }
 
 pub(crate) fn ended_phase(outcome: Outcome, exit_code: u32) -> Option<RolloutPhase> {
-    let (word, outcome) = (RolloutWord::Ended.into(), outcome.into());
+    let word = RolloutWord::Ended.into();
+    let outcome = outcome.into();
     Some(RolloutPhase { word, outcome, exit_code: Some(exit_code), ..RolloutPhase::default() })
 }
 

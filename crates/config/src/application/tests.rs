@@ -89,7 +89,8 @@ fn a_host_wins_key_by_key() {
     let keys = read(text).unwrap().record.services.remove(0).keys;
     let own = host("instances = 1\nready = 'notify'\nlimits.processes = 5");
     let definition = Definition::from_keys(&keys, &own.host_keys).unwrap();
-    let (placed, limits) = (own.placed(&definition), definition.programs(&own.programs).limits);
+    let placed = own.placed(&definition);
+    let limits = definition.programs(&own.programs).limits;
     assert_eq!((placed.port(), placed.instances), (Some(9000), 1));
     assert_eq!((limits.open_files, limits.processes), (Some(999), Some(5)));
     assert_eq!(

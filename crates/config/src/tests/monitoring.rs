@@ -9,7 +9,8 @@ fn a_receiver_gets_all_events_after_a_minute_by_default() {
     "#;
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
     assert_eq!(settings.metrics, Some(Metrics { listen: address("0.0.0.0:7401") }));
-    let (team, bot) = (&settings.notify["team"], &settings.notify["bot"]);
+    let team = &settings.notify["team"];
+    let bot = &settings.notify["bot"];
     assert_eq!((&team.format, team.events.len(), team.after.as_secs()), (&NotifyFormat::Slack, 3, 60));
     assert_eq!(bot.format, NotifyFormat::Webhook { secret_file: "/s".into() });
     assert_eq!((&bot.events, bot.after), (&[NotifyEvent::Ended].into(), Duration::ZERO));

@@ -47,8 +47,13 @@ pub(crate) fn parse(line: &str) -> Option<Line> {
 fn time(timestamp: &str) -> Option<SystemTime> {
     let mut parts = timestamp.strip_suffix('Z')?.split(['-', 'T', ':', '.']);
     let mut part = || parts.next()?.parse::<u64>().ok();
-    let (year, month, day) = (part()?, part()?, part()?);
-    let (hours, minutes, seconds, micros) = (part()?, part()?, part()?, part()?);
+    let year = part()?;
+    let month = part()?;
+    let day = part()?;
+    let hours = part()?;
+    let minutes = part()?;
+    let seconds = part()?;
+    let micros = part()?;
     let seconds = ((days(year, month, day)? * 24 + hours) * 60 + minutes) * 60 + seconds;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_micros(micros))
 }

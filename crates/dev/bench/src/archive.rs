@@ -43,18 +43,22 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             .push("curl, zstd or tar is not installed here: there is nothing to compare with.".into());
         return Ok(section);
     }
-    let (files, rounds) = (run.size(2, FILES), run.size(1, 9));
+    let files = run.size(2, FILES);
+    let rounds = run.size(1, 9);
     let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
     let dir = dir.with_context(|| format!("make a directory below {}", run.dir.display()))?;
     let archive = pack(&write_release(dir.path(), files)?, dir.path())?;
     let packed = fs::metadata(&archive).context("look at the archive")?.len() / 1_000_000;
     let address = serve(&archive, 2 * rounds)?;
-    let (mut bare, mut flushed, mut ours) = (Samples::default(), Samples::default(), Samples::default());
+    let mut bare = Samples::default();
+    let mut flushed = Samples::default();
+    let mut ours = Samples::default();
     let mut ratios = Vec::new();
     for round in 0..rounds {
         // A new fleet, so that the release is not staged yet. One host, so that nothing is passed on.
         let stage = Stage::formed(&run.dir, Shape { hosts: 1, ..Shape::default() }).await?;
-        let (from, to) = (address.clone(), dir.path().join(round.to_string()));
+        let from = address.clone();
+        let to = dir.path().join(round.to_string());
         let (alone, on_disk) = spawn_blocking(move || by_hand(&from, &to)).await.context("unpack")??;
         let took = by_agent(&stage, &address).await?;
         bare.push(alone);
@@ -81,7 +85,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 
 fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
     let programs = Programs::find()?;
-    let (recipe, runs) = (Recipe::good("archived"), dir.join("migrations"));
+    let recipe = Recipe::good("archived");
+    let runs = dir.join("migrations");
     let root = releases::write(dir, &recipe, &programs.service, &runs).context("write a release")?;
     let mut noise = BufReader::new(File::open("/dev/urandom").context("open the noise")?);
     let mut block = [b'a'; BLOCK_BYTES];

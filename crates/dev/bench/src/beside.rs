@@ -54,7 +54,8 @@ async fn long_drains(run: &Run, beside: bool) -> Result<Figure> {
     let hosts = run.size(1, 10);
     let second = Duration::from_millis(if run.quick { 10 } else { 1000 });
     let (stage, order) = serving(run, hosts, beside).await?;
-    let (health_interval, deregistration_delay) = (5 * second, 60 * second);
+    let health_interval = 5 * second;
+    let deregistration_delay = 60 * second;
     let slow = GroupOptions {
         health_interval,
         deregistration_delay,

@@ -53,8 +53,8 @@ impl Etcd {
             (1..=MEMBERS).map(|number| format!("m{number}=http://{}:2380", ip(number))).collect();
         let mut etcd = Self { members: Vec::new(), clients: Vec::new(), holder: 0, key: Vec::new() };
         for number in 1..=MEMBERS {
-            let (peers, callers) =
-                (format!("http://{}:2380", ip(number)), format!("http://{}:2379", ip(number)));
+            let peers = format!("http://{}:2380", ip(number));
+            let callers = format!("http://{}:2379", ip(number));
             let mut command = Command::new(program);
             command.args(["--name", &format!("m{number}"), "--initial-cluster-state", "new"]);
             command.args(["--initial-cluster", &all.join(","), "--log-level", "error", "--data-dir"]);

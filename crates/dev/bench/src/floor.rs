@@ -51,7 +51,8 @@ impl Floor {
             command.arg(dir.join(format!("floor-{name}"))).kill_on_drop(true);
             let mut child =
                 command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start a node")?;
-            let (asks, answers) = (child.stdin.take(), child.stdout.take());
+            let asks = child.stdin.take();
+            let answers = child.stdout.take();
             let answers = BufReader::new(answers.context("a node's stdout")?).lines();
             nodes.push(Bare { _child: child, asks: asks.context("a node's stdin")?, answers });
         }

@@ -24,7 +24,9 @@ const HOSTS: usize = 4;
 const COMMITS: usize = 1;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let (rounds, pushes, times) = (run.size(1, 4), run.size(2, 12), run.size(5, 40));
+    let rounds = run.size(1, 4);
+    let pushes = run.size(2, 12);
+    let times = run.size(5, 40);
     let agent = "log = \"info,agent=debug\"\nlog_format = \"json\"\n".to_owned();
     let stage = Stage::formed(&run.dir, Shape { hosts: HOSTS, agent, ..Shape::default() }).await?;
     let policy = policy(1, Duration::ZERO);
@@ -38,7 +40,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         Some(program) => Some(Etcd::formed(program, stage.dir()).await?),
         None => None,
     };
-    let (mut bare, mut theirs) = (Samples::default(), Samples::default());
+    let mut bare = Samples::default();
+    let mut theirs = Samples::default();
     let mut rolled = Vec::new();
     for round in 1..=rounds {
         eprintln!("  round {round} of {rounds}");

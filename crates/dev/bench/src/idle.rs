@@ -141,8 +141,8 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
             cell(medians(|it| it.cpu), "%"),
         ]);
     }
-    let (most, samples) =
-        (on.agents.keys().map(|pid| on.taken[pid].rss_mb).fold(0.0, f64::max), on.agents.len());
+    let most = on.agents.keys().map(|pid| on.taken[pid].rss_mb).fold(0.0, f64::max);
+    let samples = on.agents.len();
     section.figures.extend([
         Figure::new("agent at rest with monitoring, resident, most", format!("{most:.2} MB"), samples)
             .number(most, "MB"),
@@ -187,7 +187,9 @@ fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval 
     );
     let mut row = |name: &str, taken: &[Taken]| {
         let of = |which: fn(&Taken) -> f64| median(taken.iter().map(which));
-        let (rss, anonymous, cpu) = (of(|t| t.rss_mb), of(|t| t.anonymous_mb), of(|t| t.cpu));
+        let rss = of(|t| t.rss_mb);
+        let anonymous = of(|t| t.anonymous_mb);
+        let cpu = of(|t| t.cpu);
         let number = taken.len().to_string();
         table.row([
             name.into(),
@@ -205,7 +207,8 @@ fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval 
     }
     row("supervisor", &keepers_taken);
     section.tables.push(table);
-    let (hosts, seconds) = (stage.fleet.agents.len(), interval.as_secs());
+    let hosts = stage.fleet.agents.len();
+    let seconds = interval.as_secs();
     section.notes.push(format!(
         "{hosts} hosts with TLS and the default timers, at rest for {seconds} s; 1 MB is 1,000,000 bytes."
     ));
@@ -237,9 +240,11 @@ pub(crate) fn helpers(stage: &Stage, mode: &str) -> BTreeSet<u32> {
 /// Looks at processes for a while.
 pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Taken>> {
     let times = |pids: &[u32]| pids.iter().map(|pid| ran(*pid)).collect::<Result<Vec<Duration>>>();
-    let (before, began) = (times(pids)?, Instant::now());
+    let before = times(pids)?;
+    let began = Instant::now();
     sleep(interval).await;
-    let (after, took) = (times(pids)?, began.elapsed());
+    let after = times(pids)?;
+    let took = began.elapsed();
     let mut taken = BTreeMap::new();
     for ((pid, before), after) in pids.iter().zip(before).zip(after) {
         let (rss_mb, anonymous_mb) = memory(*pid)?;

@@ -62,7 +62,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut table = Table::new("The times", ["what", "p50", "most", "samples"]);
     let mut pushes = 0;
     for (loss, times) in [(Loss::Killed, run.size(1, 7)), (Loss::Stopped, run.size(1, 15))] {
-        let (mut led, mut went_on) = (Samples::default(), Samples::default());
+        let mut led = Samples::default();
+        let mut went_on = Samples::default();
         for _ in 0..times {
             let struck = strike(&mut stage, &releases[pushes % 2], loss).await?;
             eprintln!("  {loss:?}: led after {}, went on after {}", ms(struck.led), ms(struck.went_on));

@@ -110,7 +110,9 @@ fn gaps(title: &str, accounts: &[Account]) -> Table {
     for gap in Gap::ALL {
         let samples: Samples = accounts.iter().flat_map(|account| account.gaps_of(gap)).collect();
         let rollouts = u32::try_from(accounts.len().max(1)).unwrap_or(1);
-        let (p50, p99, sum) = (ms(samples.p50()), ms(samples.p99()), ms(samples.sum() / rollouts));
+        let p50 = ms(samples.p50());
+        let p99 = ms(samples.p99());
+        let sum = ms(samples.sum() / rollouts);
         table.row([gap.words().to_owned(), p50, p99, samples.len().to_string(), sum]);
     }
     table

@@ -54,7 +54,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ["tool", "a release that exits is taken back in", "hosts left out after SIGKILL", "failed requests"];
     let mut table = Table::new("When something goes wrong", head);
     for (mut peer, ratios, failed) in peers {
-        let (tool, samples, ratio) = (peer.tool, ratios.len(), median(ratios));
+        let tool = peer.tool;
+        let samples = ratios.len();
+        let ratio = median(ratios);
         let figure = Figure::new(format!("{tool:?}: wall time by ideal"), format!("{ratio:.2}"), samples);
         let figure = figure.number(ratio, "ratio");
         section.figures.push(match tool {
@@ -63,7 +65,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         });
         eprintln!("  {tool:?}: a bad release, then killed");
         let load = load(&peer);
-        let (back, out) = (bad(&peer).await?, killed(&mut peer).await?);
+        let back = bad(&peer).await?;
+        let out = killed(&mut peer).await?;
         let failed = failed + load.stop().await.failed;
         table.row([
             format!("{tool:?}"),
@@ -90,7 +93,8 @@ fn load(peer: &Peer) -> Load {
 
 /// Wall time by ideal.
 async fn good(peer: &Peer, name: &str) -> Result<f64> {
-    let (release, pushed) = (peer.stage.release(name, SERVICE)?, SystemTime::now());
+    let release = peer.stage.release(name, SERVICE)?;
+    let pushed = SystemTime::now();
     let ran = peer.command(&release).output().await?;
     let rolled = Rolled { pushed, ended: SystemTime::now(), id: 0 };
     ensure!(ran.status.success(), "{:?} failed: {ran:?}", peer.tool);
@@ -108,7 +112,8 @@ async fn bad(peer: &Peer) -> Result<Duration> {
 
 /// Kills the tool while a host stops its old release. Returns how many hosts stay out if nobody comes.
 async fn killed(peer: &mut Peer) -> Result<usize> {
-    let (release, began) = (peer.stage.release("killed", SERVICE)?, SystemTime::now());
+    let release = peer.stage.release("killed", SERVICE)?;
+    let began = SystemTime::now();
     let mut tool = peer.command(&release).spawn()?;
     let host = loop {
         let mut marks = peer.stage.timeline()?.into_iter();

@@ -27,7 +27,8 @@ pub(crate) struct Figure {
 
 impl Figure {
     pub(crate) fn new(what: impl Into<String>, value: impl Into<String>, samples: usize) -> Self {
-        let (what, value) = (what.into(), value.into());
+        let what = what.into();
+        let value = value.into();
         Self { what, value, target: None, met: None, number: 0.0, unit: "", samples }
     }
 
@@ -258,7 +259,8 @@ mod tests {
     fn report(part: Part, what: &str) -> Report {
         let machine = Machine::here(Path::new("/"));
         let figures = vec![Figure::new(what, "1", 1)];
-        let (tables, notes) = (Vec::new(), Vec::new());
+        let tables = Vec::new();
+        let notes = Vec::new();
         let section = Section { part, figures, tables, notes, load: [0.0; 2], took_s: 1.0 };
         Report { command: "bench".into(), version: "0".into(), machine, sections: vec![section] }
     }

@@ -34,9 +34,12 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         stage.roll(0, &stage.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
     let pid = |mode| idle::helpers(&stage, mode).pop_first().with_context(|| format!("no {mode} runs"));
-    let (responder, keeper, seconds) = (pid("responder")?, pid("keeper")?, run.size(1, 20) as u64);
+    let responder = pid("responder")?;
+    let keeper = pid("keeper")?;
+    let seconds = run.size(1, 20) as u64;
     let taken = idle::watch(&[responder, keeper], Duration::from_secs(seconds)).await?;
-    let (responder, keeper) = (taken[&responder], taken[&keeper]);
+    let responder = taken[&responder];
+    let keeper = taken[&keeper];
 
     let mut section = run.section();
     let ratio = responder.rss_mb / keeper.rss_mb;

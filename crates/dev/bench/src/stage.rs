@@ -150,7 +150,8 @@ impl Stage {
 
     /// Writes any release.
     pub(crate) fn write(&self, recipe: &Recipe) -> Result<String> {
-        let (dir, runs) = (self.dir.path().join("pushed"), self.dir.path().join("migrations"));
+        let dir = self.dir.path().join("pushed");
+        let runs = self.dir.path().join("migrations");
         let path = releases::write(&dir, recipe, &self.programs.service, &runs).context("write a release")?;
         Ok(path.display().to_string())
     }

@@ -18,15 +18,17 @@ const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Dura
 const TARGET: f64 = 1.02;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let (hosts, times) = (run.size(2, 10), run.size(1, 9));
+    let hosts = run.size(2, 10);
+    let times = run.size(1, 9);
     let shape = || Shape { hosts, ..Shape::default() };
     let without = Stage::formed(&run.dir, shape()).await?;
     let with = Stage::over_tls(&run.dir, shape()).await?;
     let mut ratios = Vec::new();
     for number in 0..=times {
-        let (plain, tls) = (roll(&without, number).await?, roll(&with, number).await?);
+        let plain = roll(&without, number).await?;
+        let tls = roll(&with, number).await?;
         // The first one only fills the hosts.
-        if 0 < number {
+        if number > 0 {
             ratios.push(tls / plain);
         }
     }

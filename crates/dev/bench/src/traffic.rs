@@ -70,7 +70,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             let what = format!("{what}, {} hosts by {} hosts", large.hosts, small.hosts);
             let figure = Figure::new(what, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
             // From 3 to 5 voters the log is sent twice as often; only between fleets of 5 voters is growth the fleet's.
-            let comparable = 5 <= small.hosts;
+            let comparable = small.hosts >= 5;
             section.figures.push(if comparable {
                 figure.target(format!("≤ {TARGET}"), ratio <= TARGET)
             } else {
@@ -103,16 +103,19 @@ async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> 
     }
     let (rest, interval) = if run.quick { (0, 500) } else { (1, 10_000) };
     sleep(REST * rest).await;
-    let (before, began) = (meter.count(), Instant::now());
+    let before = meter.count();
+    let began = Instant::now();
     sleep(Duration::from_millis(interval)).await;
     let at_rest = meter.count().since(before).by(began.elapsed().as_secs_f64());
-    let (before, began) = (meter.count(), Instant::now());
+    let before = meter.count();
+    let began = Instant::now();
     for number in 0..ROLLOUTS {
         stage.roll(0, &releases[number % 2], &policy).await?;
     }
     let rolled = meter.count().since(before);
     let seconds = began.elapsed().as_secs_f64();
-    let (hosts_f, rollouts) = (f64::from(u32::try_from(hosts)?), f64::from(u32::try_from(ROLLOUTS)?));
+    let hosts_f = f64::from(u32::try_from(hosts)?);
+    let rollouts = f64::from(u32::try_from(ROLLOUTS)?);
     let beyond = |all: f64, rest: f64| (all - rest * seconds) / rollouts / hosts_f;
     let Count { bytes, messages } = rolled;
     Ok(Measured {

@@ -37,7 +37,8 @@ const PARTS: [(&str, usize); 16] = [
 fn a_quick_run_measures_everything_and_cleans_up() {
     demo::programs::Programs::find().expect("the programs to measure");
     let dir = tempfile::TempDir::new().unwrap();
-    let (result, states) = (dir.path().join("result.json"), dir.path().join("states"));
+    let result = dir.path().join("result.json");
+    let states = dir.path().join("states");
     fs::create_dir(&states).unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_deployinator-bench"));
     bench.arg("--quick").arg("--json").arg(&result).arg("--dir").arg(&states);

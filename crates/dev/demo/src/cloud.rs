@@ -57,9 +57,6 @@ pub fn quick() -> GroupOptions {
 
 impl Cloud {
     /// Starts an account with one target group behind an ALB.
-    ///
-    /// # Errors
-    /// The fake cannot be started or configured.
     pub async fn start(options: &GroupOptions) -> Result<Self> {
         let settings = Settings { pending: Duration::ZERO, ..Settings::default() };
         let server =
@@ -100,17 +97,11 @@ impl Cloud {
     }
 
     /// The load balancer's request counters.
-    ///
-    /// # Errors
-    /// The control request fails.
     pub async fn counters(&self) -> Result<Counters> {
         self.control.counters(SERVICE).await.context("count the requests")
     }
 
     /// Resets the request counters and the history of target states.
-    ///
-    /// # Errors
-    /// The control request fails.
     pub async fn reset_counters(&self) -> Result<()> {
         self.control.reset(SERVICE).await.context("reset the counters")
     }

@@ -93,17 +93,11 @@ fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
 
 impl Fleet {
     /// Writes the configuration files in `dir`, without starting agents. Random addresses keep concurrent fleets apart.
-    ///
-    /// # Errors
-    /// A file cannot be written.
     pub fn new(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
         Self::with_advertised_port(AGENT_PORT, dir, shape, programs)
     }
 
     /// Like [`Self::new`], but the agents advertise [`PROXY_PORT`]. The caller must run the proxies.
-    ///
-    /// # Errors
-    /// A file cannot be written.
     pub fn proxied(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
         Self::with_advertised_port(PROXY_PORT, dir, shape, programs)
     }
@@ -129,17 +123,11 @@ impl Fleet {
     }
 
     /// Adds a stopped host whose inventory lists all hosts. The other inventories are not updated.
-    ///
-    /// # Errors
-    /// The host's configuration cannot be written.
     pub fn add(&mut self) -> Result<usize> {
         self.add_with_inventory(&(0..self.agents.len()).collect::<Vec<_>>())
     }
 
     /// Adds a stopped host whose inventory lists only itself and `others`.
-    ///
-    /// # Errors
-    /// The host's configuration cannot be written.
     pub fn add_with_inventory(&mut self, others: &[usize]) -> Result<usize> {
         let number = self.agents.len() + 1;
         let listed: Vec<usize> = others.iter().map(|other| other + 1).chain([number]).collect();
@@ -160,7 +148,8 @@ impl Fleet {
             .iter()
             .map(|number| (self.name(*number), SocketAddr::new(address(*number), self.port)))
             .collect();
-        let (host, ip) = (self.name(number), address(number));
+        let host = self.name(number);
+        let ip = address(number);
         let advertised = SocketAddr::new(ip, self.port);
         let config = self.dir.join(format!("{host}.toml"));
         let state = self.dir.join(format!("{host}.state"));
@@ -176,7 +165,8 @@ impl Fleet {
         let log = self.dir.join(format!("{host}.log"));
         let address = SocketAddr::new(ip, AGENT_PORT);
         let environment = self.shape.account.as_ref().map(|account| account.environment(address));
-        let (environment, (under, program)) = (environment.unwrap_or_default(), Default::default());
+        let environment = environment.unwrap_or_default();
+        let (under, program) = Default::default();
         Ok(Agent { host, address, advertised, under, program, environment, config, log, state, child: None })
     }
 
@@ -190,9 +180,6 @@ impl Fleet {
     }
 
     /// Starts every agent.
-    ///
-    /// # Errors
-    /// An agent cannot be started.
     pub fn start_all(&mut self) -> Result<()> {
         (0..self.agents.len()).try_for_each(|number| self.start(number))
     }
@@ -223,9 +210,6 @@ impl Fleet {
     }
 
     /// Kills one agent with SIGKILL. Its services keep running.
-    ///
-    /// # Errors
-    /// The agent is not running.
     pub fn kill(&mut self, number: usize) -> Result<ExitStatus> {
         let agent = &mut self.agents[number];
         let mut child =
@@ -248,9 +232,6 @@ impl Fleet {
     }
 
     /// The pid of one agent.
-    ///
-    /// # Errors
-    /// The agent is not running.
     pub fn pid(&self, number: usize) -> Result<Pid> {
         let agent = &self.agents[number];
         let child =
@@ -259,9 +240,6 @@ impl Fleet {
     }
 
     /// Sends a signal to one agent.
-    ///
-    /// # Errors
-    /// The agent is not running.
     pub fn signal(&self, number: usize, signal: Signal) -> Result<()> {
         Ok(kill_process(self.pid(number)?, signal)?)
     }
@@ -322,9 +300,6 @@ impl Fleet {
     }
 
     /// Polls the status until `holds` returns true. `what` describes the condition in errors.
-    ///
-    /// # Errors
-    /// The wait times out, or an agent exits.
     pub async fn wait_for(
         &mut self,
         what: &str,
@@ -357,9 +332,6 @@ impl Fleet {
     }
 
     /// Waits until every host has enrolled.
-    ///
-    /// # Errors
-    /// The wait times out, or an agent exits.
     pub async fn formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
         // The fleet level rises one log entry after the last voter enrols. With older agents, it may stay at 1.

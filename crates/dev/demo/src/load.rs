@@ -92,7 +92,9 @@ impl Load {
     #[must_use]
     pub fn start(options: LoadOptions) -> Self {
         let options = Arc::new(options);
-        let (totals, stop, mut workers) = (Arc::default(), CancellationToken::new(), JoinSet::new());
+        let totals = Arc::default();
+        let stop = CancellationToken::new();
+        let mut workers = JoinSet::new();
         let LoadOptions { short_workers, long_workers, upload_workers, .. } = *options;
         let all = [
             (Kind::Short, short_workers.div_ceil(2)),
@@ -133,7 +135,7 @@ impl Load {
 impl Drop for Load {
     fn drop(&mut self) {
         let Totals { failed, reasons, .. } = self.snapshot();
-        if self.forbids_retry && 0 < failed {
+        if self.forbids_retry && failed > 0 {
             failure::forbid_retry(format!("{failed} requests failed: {reasons:?}"));
         }
     }

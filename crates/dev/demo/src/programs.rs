@@ -32,18 +32,12 @@ pub struct Programs {
 
 impl Programs {
     /// Finds the programs of the current build. Under `cargo test`, it first brings them up to date.
-    ///
-    /// # Errors
-    /// A program has not been built.
     pub fn find() -> Result<Self> {
         rebuild::once_under_cargo_test()?;
         Self::with_service(built(service::program::NAME)?)
     }
 
     /// Like [`Self::find`], with another program as the service.
-    ///
-    /// # Errors
-    /// A program has not been built.
     pub fn with_service(service: PathBuf) -> Result<Self> {
         Ok(Self { agent: built("deployinatord")?, cli: built("deployinator")?, service })
     }
@@ -60,9 +54,6 @@ impl Released {
     pub const LAST: Self = Self { commit: "bc1453d0", level: 4 };
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
-    ///
-    /// # Errors
-    /// The release has not been built.
     pub fn agent(self) -> Result<PathBuf> {
         let me = std::env::current_exe().context("find this program")?;
         let below = |dir: &Path| dir.join("released").join(self.commit).join("debug/deployinatord");

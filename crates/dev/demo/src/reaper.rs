@@ -15,9 +15,6 @@ use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 const GRACE: Duration = Duration::from_secs(8);
 
 /// Makes this process a subreaper, which inherits its orphaned descendants.
-///
-/// # Errors
-/// The `prctl` call fails.
 pub fn adopt() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
@@ -90,7 +87,7 @@ pub fn end_all() {
             // The process may have exited already.
             let _ = kill_process(pid, signal);
         }
-        if GRACE < began.elapsed() {
+        if began.elapsed() > GRACE {
             signal = Signal::KILL;
         }
         std::thread::sleep(Duration::from_millis(100));

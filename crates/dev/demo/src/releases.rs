@@ -53,9 +53,6 @@ impl Recipe {
 }
 
 /// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line to `runs`.
-///
-/// # Errors
-/// A file cannot be written.
 pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Result<PathBuf> {
     let root = dir.join(&recipe.name);
     fs::create_dir_all(root.join("bin"))?;
@@ -80,7 +77,7 @@ pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Re
             ),
         )?;
     }
-    if 0 < recipe.padding_bytes {
+    if recipe.padding_bytes > 0 {
         File::create(root.join("ballast"))?.set_len(recipe.padding_bytes)?;
     }
     fs::write(root.join("NAME"), format!("{}\n", recipe.name))?;

@@ -85,9 +85,6 @@ type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 impl Service {
     /// Starts the service on the current runtime. Uses an inherited socket if there is one.
-    ///
-    /// # Errors
-    /// The address cannot be bound.
     pub async fn start(options: Options) -> io::Result<Self> {
         let listener = match listenfd::ListenFd::from_env().take_tcp_listener(0)? {
             Some(held) => TcpListener::from_std(held)?,
@@ -96,9 +93,12 @@ impl Service {
         let address = listener.local_addr()?;
         let Options { release, host, healthy, fails_requests, .. } = options;
         let state = Arc::new(State { release, host, healthy, fails_requests, requests: Mutex::default() });
-        let (stop, kill, tasks) = (CancellationToken::new(), CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let kill = CancellationToken::new();
+        let tasks = TaskTracker::new();
         let accepting = accept(listener, state, stop.clone(), kill.clone(), tasks.clone());
-        let (stopped, killed) = (stop.clone(), kill.clone());
+        let stopped = stop.clone();
+        let killed = kill.clone();
         tasks.spawn(async move {
             tokio::select! {
                 () = accepting => (),

@@ -208,7 +208,8 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
     );
     std::fs::write(dir.path().join("policy.toml"), policy).context("write the policy")?;
     let mut fleet = Fleet::new(dir.path(), &shape, programs.clone())?;
-    let (hosts, addresses) = (arguments.hosts, listed(&fleet.addresses()));
+    let hosts = arguments.hosts;
+    let addresses = listed(&fleet.addresses());
     if let Front::Cloud(cloud) = &front {
         for agent in &fleet.agents {
             cloud.launch(agent).await?;
@@ -235,7 +236,8 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
 
 async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output().await.context("run deployinator")?;
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "it failed with {}:\n{out}{err}", output.status);
     Ok(())
 }
@@ -249,7 +251,7 @@ fn say(text: &str) {
 
 fn listed(addresses: &[String]) -> String {
     match addresses {
-        [first, .., last] if 4 < addresses.len() => format!("{first} … {last}"),
+        [first, .., last] if addresses.len() > 4 => format!("{first} … {last}"),
         few => few.join(", "),
     }
 }

@@ -24,9 +24,6 @@ pub struct Times {
 }
 
 /// Reads the events since `rollout` began, from the agent at `address`.
-///
-/// # Errors
-/// The request fails.
 pub async fn times(address: SocketAddr, service: &str, rollout: u64) -> anyhow::Result<Times> {
     let mut client = DeployinatorClient::new(trust::connect(address).await?);
     let after = v1::Cursor { revision: rollout.saturating_sub(1), index: u32::MAX };

@@ -40,9 +40,6 @@ pub struct Mark {
 
 impl Mark {
     /// Appends an event with the current time to `file`.
-    ///
-    /// # Errors
-    /// The file cannot be written.
     pub fn write(file: &Path, host: &str, moment: Moment) -> io::Result<()> {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let word = WORDS.iter().find_map(|(known, word)| (*known == moment).then_some(*word));
@@ -52,9 +49,6 @@ impl Mark {
     }
 
     /// Reads all events in the order in which they were written. A missing file has no events.
-    ///
-    /// # Errors
-    /// The file is unreadable or malformed.
     pub fn read(file: &Path) -> io::Result<Vec<Self>> {
         match fs::read_to_string(file) {
             Ok(text) => text.lines().map(str::parse).collect(),

@@ -56,18 +56,12 @@ pub fn person(name: &str, folder: &Path) -> Result<()> {
 }
 
 /// Connects to an agent as [`PERSON`]. Falls back to plaintext if the agent has no TLS.
-///
-/// # Errors
-/// The connection fails.
 pub async fn connect(address: SocketAddr) -> Result<Signing> {
     let person = &trust()?.person;
     Ok(Signing::new(connect_as(person.clone(), address).await?, Some(person.clone())))
 }
 
 /// Like [`connect`], but with the given credentials and without signing requests.
-///
-/// # Errors
-/// The connection fails.
 pub async fn connect_as(who: Credentials, address: SocketAddr) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(CONNECT_TIMEOUT)

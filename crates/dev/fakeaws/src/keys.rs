@@ -125,7 +125,8 @@ impl Keys {
         self.numbers += 1;
         let kind = if owner.role.is_some() { "ASIA" } else { "AKIA" };
         let id = format!("{kind}{}", digits(&format!("{} {}", owner.name, self.numbers), 16));
-        let (caller, principal) = (caller.unwrap_or_else(|| id.clone()), self.principal(&owner));
+        let caller = caller.unwrap_or_else(|| id.clone());
+        let principal = self.principal(&owner);
         let key = Key { id, caller, owner, principal, issued, expires };
         self.known.insert(key.id.clone(), key.clone());
         key
@@ -165,7 +166,8 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn host(instance: &str) -> Owner {
-        let (account, name) = ("123456789012".to_owned(), instance.to_owned());
+        let account = "123456789012".to_owned();
+        let name = instance.to_owned();
         Owner { account, role: Some("host".to_owned()), name }
     }
 
@@ -199,7 +201,8 @@ mod tests {
     #[test]
     fn names_and_accounts_are_such_as_aws_takes() {
         let of = |account: &str, role: &str, name: &str| {
-            let (account, name) = (account.to_owned(), name.to_owned());
+            let account = account.to_owned();
+            let name = name.to_owned();
             Owner { account, role: Some(role.to_owned()), name }.check().is_ok()
         };
         assert!(of("123456789012", "host", "i-0123456789abcdef0"));

@@ -205,7 +205,8 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
 fn credentials(world: &mut World, instance: &Instance, role: &str, now: Now) -> Option<String> {
     let own = instance.made.role.as_deref()?;
     let settings = &world.cloud().settings;
-    let (account, lifetime) = (settings.account.clone(), settings.credentials);
+    let account = settings.account.clone();
+    let lifetime = settings.credentials;
     let owner = Owner { account, role: Some(own.to_owned()), name: instance.id.clone() };
     let key = world.keys.issue(&owner, lifetime, now)?;
     if role.is_empty() {

@@ -54,7 +54,8 @@ impl Server {
         let shared = Shared::new(options.settings);
         let apis = TcpListener::bind(options.api).await?;
         let door = TcpListener::bind(options.control).await?;
-        let (api, control) = (apis.local_addr()?, door.local_addr()?);
+        let api = apis.local_addr()?;
+        let control = door.local_addr()?;
         let metadata = listen_for_metadata(&shared, options.metadata, None).await?;
         let state = shared.clone();
         shared.tasks.listen(apis, move |request, from| api::answer(state.clone(), request, from));
@@ -115,7 +116,8 @@ pub(crate) async fn listen(
         Ok((cloud.balancer(&listener.balancer)?.kind, listener.arn))
     });
     Ok(made.map(|(kind, arn)| {
-        let (state, own) = (shared.clone(), Arc::<str>::from(arn.as_str()));
+        let state = shared.clone();
+        let own = Arc::<str>::from(arn.as_str());
         match kind {
             BalancerKind::Application => shared.tasks.listen(socket, move |request, from| {
                 forward::forward(state.clone(), own.clone(), request, from)

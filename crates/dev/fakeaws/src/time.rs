@@ -44,9 +44,11 @@ struct Parts {
 /// The Gregorian calendar counts 146,097 days in 400 years; years are taken to begin in March, after the leap day.
 fn parts(at: SystemTime) -> Parts {
     let since = at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-    let (days, seconds) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
+    let days = since.as_secs() / 86_400;
+    let seconds = since.as_secs() % 86_400;
     let days_since_march_of_0 = days + 719_468;
-    let (era, day_of_era) = (days_since_march_of_0 / 146_097, days_since_march_of_0 % 146_097);
+    let era = days_since_march_of_0 / 146_097;
+    let day_of_era = days_since_march_of_0 % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * day_of_year + 2) / 153;

@@ -58,9 +58,6 @@ impl CallError {
 impl Client {
     /// Creates a client for one target group, without connecting. `url` is the admin API's `http://HOST:PORT`. The first
     /// registration creates the group with the balancer's default options.
-    ///
-    /// # Errors
-    /// The URL or the group name is invalid.
     pub fn new(url: &str, group: &str) -> Result<Self, InvalidConfig> {
         let authority = url
             .strip_prefix("http://")
@@ -77,50 +74,32 @@ impl Client {
     }
 
     /// Creates the group, or updates its options.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn configure(&self, options: &GroupOptions) -> Result<(), Fault> {
         self.call("configure", Method::PUT, &self.group_path(""), options).await
     }
 
     /// The group's registered and draining targets.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn targets(&self) -> Result<Vec<TargetView>, Fault> {
         self.call("list targets of", Method::GET, &self.group_path("/targets"), &()).await
     }
 
     /// One target's state: [`Balancer::health`] with more detail.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn describe(&self, target: &Target) -> Result<TargetView, Fault> {
         let verb = format!("describe {} in", target.host);
         self.call(&verb, Method::POST, &self.group_path("/describe"), &name(target)).await
     }
 
     /// The group's request counters since the last reset.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn counters(&self) -> Result<Counters, Fault> {
         self.call("read counters of", Method::GET, &self.group_path("/counters"), &()).await
     }
 
     /// Zeroes the request counters, and resets `in_service_min` to the current count.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn reset_counters(&self) -> Result<(), Fault> {
         self.call("reset counters of", Method::POST, &self.group_path("/counters/reset"), &()).await
     }
 
     /// Replaces the balancer's injected faults.
-    ///
-    /// # Errors
-    /// The request failed.
     pub async fn set_faults(&self, faults: &Faults) -> Result<(), Fault> {
         self.call("set faults for", Method::PUT, "/faults", faults).await
     }
@@ -151,7 +130,8 @@ impl Client {
             .body(serde_json::to_vec(body).map_err(|error| CallError::Request(error.into()))?);
         let limits = Limits { total: Some(CALL_TIMEOUT), ..Limits::default() };
         let mut response = self.http.send(request, limits).await?;
-        let (status, body) = (response.status(), response.bytes().await?);
+        let status = response.status();
+        let body = response.bytes().await?;
         if status != StatusCode::OK {
             let text = serde_json::from_slice(&body).map_or_else(
                 |_| String::from_utf8_lossy(&body).trim().to_owned(),

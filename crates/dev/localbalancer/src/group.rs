@@ -106,7 +106,9 @@ impl Group {
             }
             (member.epoch, member.phase, member.passed, member.failed) = (epoch, Phase::Initial, 0, 0);
         } else {
-            let (id, phase, cut) = (MemberId(id), Phase::Initial, CancellationToken::new());
+            let id = MemberId(id);
+            let phase = Phase::Initial;
+            let cut = CancellationToken::new();
             self.members.push(Member { id, epoch, target, phase, passed: 0, failed: 0, in_flight: 0, cut });
         }
         self.pending_changes.push((host, TargetState::Initial));
@@ -150,7 +152,8 @@ impl Group {
 
     /// Records a health check result. It has no effect for a stale epoch or a draining target.
     pub(crate) fn record_check(&mut self, epoch: Epoch, outcome: Result<(), String>) {
-        let (healthy, unhealthy) = (self.options.healthy_threshold, self.options.unhealthy_threshold);
+        let healthy = self.options.healthy_threshold;
+        let unhealthy = self.options.unhealthy_threshold;
         let Some(member) = self.members.iter_mut().find(|member| member.epoch == epoch) else { return };
         (member.passed, member.failed) =
             if outcome.is_ok() { (member.passed + 1, 0) } else { (0, member.failed + 1) };

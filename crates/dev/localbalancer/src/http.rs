@@ -34,9 +34,6 @@ pub struct TargetResponse {
 }
 
 /// Sends one request to `address` over a new connection.
-///
-/// # Errors
-/// No response was received.
 pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<TargetResponse, SendError>
 where
     B: Body<Data = Bytes> + Send + 'static,

@@ -58,13 +58,11 @@ pub struct Server {
 
 impl Server {
     /// Starts a balancer on the current runtime.
-    ///
-    /// # Errors
-    /// An address cannot be bound.
     pub async fn start(options: Options) -> io::Result<Self> {
         let data_listener = TcpListener::bind(options.data).await?;
         let admin_listener = TcpListener::bind(options.admin).await?;
-        let (data, admin) = (data_listener.local_addr()?, admin_listener.local_addr()?);
+        let data = data_listener.local_addr()?;
+        let admin = admin_listener.local_addr()?;
         let shared = Arc::new(Shared::new(options.groups));
         let state = shared.clone();
         shared.tasks.listen(data_listener, move |request, caller| forward(state.clone(), request, caller));
@@ -173,12 +171,14 @@ impl Tasks {
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
         E: std::error::Error + Send + Sync + 'static,
     {
-        let (stop, running) = (self.stop.clone(), self.running.clone());
+        let stop = self.stop.clone();
+        let running = self.running.clone();
         self.spawn(async move {
             loop {
                 match listener.accept().await {
                     Ok((stream, caller)) => {
-                        let (stop, handler) = (stop.clone(), handler.clone());
+                        let stop = stop.clone();
+                        let handler = handler.clone();
                         running.spawn(async move {
                             serve(stop, stream, move |request| handler(request, caller)).await;
                         });

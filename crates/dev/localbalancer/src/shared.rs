@@ -67,7 +67,8 @@ impl Shared {
             return members.update(|members| members.remove(target));
         }
         if let Some(epoch) = members.update(|members| members.deregister(target)) {
-            let (shared, group) = (self.clone(), group.to_owned());
+            let shared = self.clone();
+            let group = group.to_owned();
             let delay = members.options.deregistration_delay;
             self.tasks.spawn(async move {
                 tokio::time::sleep(delay).await;

@@ -136,7 +136,7 @@ impl Stand {
 
     /// Plans until nothing more is granted, and lets whoever has a grant come to its soak. Whether there was anybody.
     fn grants_reach_soak(&mut self, service: &ServiceName) -> bool {
-        while 0 < self.plan() {}
+        while self.plan() > 0 {}
         let busy = self.busy(service);
         for (from, to) in STEPS {
             for (host, fence) in &busy {
@@ -180,7 +180,8 @@ impl Stand {
             let host = &hosts[turn / 2 % hosts.len()];
             let availability = [Availability::Out, Availability::In][turn % 2];
             turn += 1;
-            let (cause, reason) = (Cause::Surroundings, "unplugged".into());
+            let cause = Cause::Surroundings;
+            let reason = "unplugged".into();
             let report = Report::Availability { availability, cause, reason, tail: "".into(), of: None };
             let reader = self.fleet.clone();
             self.report(host, &service, report);
@@ -192,7 +193,9 @@ impl Stand {
 /// What it takes of a processor on average, whoever else wants it.
 fn mean(mut once: impl FnMut()) -> Duration {
     once();
-    let (began, mut runs, mut more) = (on_processor(), 0, REPEATED.1);
+    let began = on_processor();
+    let mut runs = 0;
+    let mut more = REPEATED.1;
     loop {
         (0..more).for_each(|_| once());
         runs += more;
@@ -219,7 +222,8 @@ fn main() {
     println!("|---|---|---|---|---|---|---|");
     for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {
         let mut stand = Stand::steady(hosts, services);
-        let (rest, entry) = (stand.plan_time(), stand.apply_time());
+        let rest = stand.plan_time();
+        let entry = stand.apply_time();
         let state = serde_json::to_vec(&*stand.fleet).unwrap().len();
         let all = stand.services.clone();
         stand.rolls(&all[..1]);

@@ -167,8 +167,12 @@ fn narrate(ended: Ended) -> ExitCode {
 }
 
 fn rate(hosts: usize) -> ExitCode {
-    let (began, busy) = (Instant::now(), time_on_a_core());
-    let (mut rollouts, mut entries, mut events, mut seed) = (0, 0, 0, 0);
+    let began = Instant::now();
+    let busy = time_on_a_core();
+    let mut rollouts = 0;
+    let mut entries = 0;
+    let mut events = 0;
+    let mut seed = 0;
     while began.elapsed() < Duration::from_secs(5) {
         seed += 1;
         let ended = world::run(&Scenario::calm(seed, hosts, 9), false);
@@ -215,7 +219,8 @@ struct Found {
 fn search(arguments: &Arguments) -> ExitCode {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
-    let (next, found) = (AtomicU64::new(arguments.from), Mutex::new(Found::default()));
+    let next = AtomicU64::new(arguments.from);
+    let found = Mutex::new(Found::default());
     let end = arguments.from.saturating_add(arguments.seeds);
     let began = Instant::now();
     std::thread::scope(|scope| {
@@ -327,7 +332,7 @@ fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, found: &Mutex
     let mut told = Instant::now();
     while next.load(Ordering::Relaxed) < end {
         std::thread::sleep(Duration::from_millis(50));
-        if PROGRESS <= told.elapsed() {
+        if told.elapsed() >= PROGRESS {
             told = Instant::now();
             let rollouts = found.lock().unwrap_or_else(PoisonError::into_inner).rollouts;
             let at = next.load(Ordering::Relaxed).min(end) - from;

@@ -26,7 +26,8 @@ impl Conda {
 
     /// Creates an environment in `folder`. `size` is the disk space that it takes, for the message.
     pub(crate) fn install(&self, shell: &Shell, folder: &Path, packages: &[&str], size: &str) -> Result<()> {
-        let (program, names) = (self.0, packages.join(" and "));
+        let program = self.0;
+        let names = packages.join(" and ");
         eprintln!("installing {names} from conda-forge with {program} in {}; once, {size}", folder.display());
         let mut command = Command::new(program);
         command.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"]);

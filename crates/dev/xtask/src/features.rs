@@ -23,12 +23,14 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         command.args(packages);
         shell.read(command)
     };
-    let (smallest, largest) = (tree(&["-p", CRATE])?, tree(&["--workspace", "--features", WITH_AWS])?);
+    let smallest = tree(&["-p", CRATE])?;
+    let largest = tree(&["--workspace", "--features", WITH_AWS])?;
     Ok(StepResult::from_problems(differences(&smallest, &largest)))
 }
 
 fn differences(smallest: &str, largest: &str) -> Vec<Problem> {
-    let (smallest, largest) = (dependencies(smallest), dependencies(largest));
+    let smallest = dependencies(smallest);
+    let largest = dependencies(largest);
     let is_shared = |name| smallest.iter().any(|(known, _)| *known == name);
     let differing = largest.difference(&smallest).filter(|(name, _)| is_shared(*name));
     let problem = |(name, features): &(&str, &str)| {

@@ -61,7 +61,8 @@ fn resolve(shell: &Shell, locked: bool) -> Command {
 }
 
 fn manifests(workspace: Table, package: Table) -> Vec<Problem> {
-    let (workspace, package) = (Value::Table(workspace), Value::Table(package));
+    let workspace = Value::Table(workspace);
+    let package = Value::Table(package);
     let at = |value: &Value, keys: &[&str]| {
         keys.iter().try_fold(value.clone(), |value, key| value.get(*key).cloned())
     };

@@ -201,7 +201,9 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
 
 /// Why `package` may not have this dependency, if so.
 fn refusal(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Option<String> {
-    let (from, to, table) = (&package.name, &dependency.name, dependency.table());
+    let from = &package.name;
+    let to = &dependency.name;
+    let table = dependency.table();
     if dependency.path.is_some() {
         return (!allowed.contains(&to.as_str())).then(|| {
             let allowed = if allowed.is_empty() { "none of ours".to_owned() } else { allowed.join(", ") };

@@ -264,7 +264,8 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
             false => seeds::search(binary, mutant, seeds)?,
         };
         let how = caught.as_ref().map_or("NOT caught", |caught| &caught.after);
-        let (of, took) = (wanted.len(), began.elapsed().as_secs_f32());
+        let of = wanted.len();
+        let took = began.elapsed().as_secs_f32();
         eprintln!("mutants: {} of {of}, {}: {how}, {took:.1} s", number + 1, mutant.name);
         if let Some(caught) = caught {
             found.insert(mutant.name.clone(), caught);
@@ -298,7 +299,8 @@ fn table(wanted: &[&Mutant], found: &BTreeMap<String, Caught>, seeds: u64) -> St
 
 /// The catalogue with these seeds in place of those that it names.
 fn with_seeds(text: &str, seeds: &BTreeMap<&str, u64>) -> String {
-    let (mut lines, mut seed) = (Vec::new(), None);
+    let mut lines = Vec::new();
+    let mut seed = None;
     for line in text.lines() {
         if let Some(name) = line.strip_prefix("name = ") {
             seed = seeds.get(name.trim_matches('"'));
@@ -326,7 +328,7 @@ mod tests {
         let catalogue = read(&root()).unwrap();
         planted(&root(), &catalogue).unwrap();
         let mut names: Vec<_> = catalogue.mutant.iter().map(|mutant| &mutant.name).collect();
-        assert!(30 <= names.len(), "{}", names.len());
+        assert!(names.len() >= 30, "{}", names.len());
         names.sort();
         names.dedup();
         assert_eq!(names.len(), catalogue.mutant.len(), "two have one name");

@@ -51,7 +51,8 @@ fn install_node(shell: &Shell, prefix: &Path) -> Result<PathBuf> {
 }
 
 fn install_npm_packages(shell: &Shell, folder: &Path, packages: &[&str], path: &OsStr) -> Result<()> {
-    let (record, wanted) = (folder.join("installed.txt"), packages.join(" and "));
+    let record = folder.join("installed.txt");
+    let wanted = packages.join(" and ");
     if fs::read_to_string(&record).is_ok_and(|installed| installed == wanted) {
         return Ok(());
     }

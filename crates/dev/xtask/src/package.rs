@@ -117,7 +117,8 @@ impl Packages<'_> {
     /// Makes all of them in a folder. Of its earlier content, only this version's packages for other platforms stay.
     fn make(&self, folder: &Path) -> Result<()> {
         contents::gather(self.shell.root(), &self.built)?;
-        let (version, processor) = (&self.version, self.built.processor());
+        let version = &self.version;
+        let processor = self.built.processor();
         output::prepare(folder, version)?;
         // The processor must not come last: `install.sh` on Linux takes every name that ends with its own.
         let system = if self.built.is_for_macos() { "-darwin" } else { "" };

@@ -63,7 +63,7 @@ fn caddy_folder(shell: &Shell) -> Result<Option<PathBuf>> {
 fn is_recent(caddy: &Path) -> bool {
     let output = Command::new(caddy).arg("version").output().ok();
     let found = output.and_then(|output| version(&String::from_utf8_lossy(&output.stdout)));
-    found.is_some_and(|found| OLDEST_CADDY <= found)
+    found.is_some_and(|found| found >= OLDEST_CADDY)
 }
 
 /// The major and minor version in the output of `caddy version`.

@@ -29,7 +29,8 @@ pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
 pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> Result<PathBuf> {
     let wanted = shell.root().join(requirements);
     let wanted_text = fs::read_to_string(&wanted).with_context(|| format!("read {}", wanted.display()))?;
-    let (python, installed) = (folder.join("bin/python"), folder.join("installed.txt"));
+    let python = folder.join("bin/python");
+    let installed = folder.join("installed.txt");
     if fs::read_to_string(&installed).is_ok_and(|text| text == wanted_text) {
         return Ok(python);
     }

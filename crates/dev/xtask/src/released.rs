@@ -116,9 +116,11 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
         toml::from_str(&text).with_context(|| format!("understand {}", path.display()))
     };
     let old = source.join(release);
-    let (released, today) = (manifest(old.join("Cargo.toml"))?, manifest(root.join("Cargo.toml"))?);
+    let released = manifest(old.join("Cargo.toml"))?;
+    let today = manifest(root.join("Cargo.toml"))?;
     let made = toml::to_string(&deeper(released.clone(), &today, release)?).context("write a Cargo.toml")?;
-    let (features, patch) = (source.join(FEATURES), patch_path(&today)?);
+    let features = source.join(FEATURES);
+    let patch = patch_path(&today)?;
     for folder in [&source.join(patch), &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
     }
@@ -161,7 +163,8 @@ fn deeper(mut old: Table, today: &Table, folder: &str) -> Result<Table> {
     let patch = patch_path(today)?;
     old.insert("patch".to_owned(), today["patch"].clone());
     let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
-    let (profiles, today) = (today.get("profile").cloned(), dependencies(today));
+    let profiles = today.get("profile").cloned();
+    let today = dependencies(today);
     let today = today.context("today's Cargo.toml has no [workspace.dependencies]")?;
     if let Some(mut profiles) = profiles {
         // Only dependencies are shared. The release's own crates run too little to be worth optimising.

@@ -225,7 +225,7 @@ mod tests {
         shell.run(sh("sleep 0.01")).unwrap();
         assert_eq!(shell.take_compiled(), Duration::ZERO);
         shell.compile(sh("sleep 0.01")).unwrap();
-        assert!(Duration::from_millis(10) <= shell.take_compiled());
+        assert!(shell.take_compiled() >= Duration::from_millis(10));
         assert_eq!(shell.take_compiled(), Duration::ZERO);
     }
 

@@ -29,7 +29,8 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::from_problems(problems));
     }
     let target = Metadata::of_workspace(shell)?.target_directory;
-    let (book, site) = (target.join("site-source"), target.join("site"));
+    let book = target.join("site-source");
+    let site = target.join("site");
     copy_sources(shell.root(), &tree, &book)?;
     let mut command = Command::new(MDBOOK.install(shell)?);
     command.arg("build").arg(&book).arg("--dest-dir").arg(&site).env("MDBOOK_LOG", "warn");

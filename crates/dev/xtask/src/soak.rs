@@ -119,7 +119,9 @@ fn play(
             let mut played = lock();
             played.count += 1;
             let verdict = if ran.succeeded { "ok" } else { "FAILED" };
-            let (count, of, took) = (played.count, rounds.len(), began.elapsed().as_secs_f32());
+            let count = played.count;
+            let of = rounds.len();
+            let took = began.elapsed().as_secs_f32();
             println!("{count}/{of} seed {seed} {name}: {verdict} ({took:.1} s)");
             if !ran.succeeded && played.failed.is_none() {
                 played.failed = Some(failure(seed, name, &ran.output));

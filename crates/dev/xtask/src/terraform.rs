@@ -148,7 +148,8 @@ fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     // What was deleted and not committed yet is listed, too.
     let files: BTreeSet<PathBuf> = files.filter(|file| shell.root().join(file).is_file()).collect();
     for file in &files {
-        let (from, to) = (shell.root().join(file), to.join(file));
+        let from = shell.root().join(file);
+        let to = to.join(file);
         let folder = to.parent().context("a file is in a folder")?;
         fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
         fs::copy(&from, &to).with_context(|| format!("copy {} to {}", from.display(), to.display()))?;

@@ -66,7 +66,9 @@ mod tests {
 
     #[test]
     fn progress_belongs_to_one_release_until_staging_ends() {
-        let (staging, one, two) = (StagingProgress::default(), "r1".parse().unwrap(), "r2".parse().unwrap());
+        let staging = StagingProgress::default();
+        let one = "r1".parse().unwrap();
+        let two = "r2".parse().unwrap();
         let mut listener = staging.subscribe();
         let so_far = |bytes_done| StageProgress { bytes_done, bytes: 9, ..StageProgress::default() };
         let progress = staging.begin(&one);

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn an_instance_must_pass_each_configured_check_with_its_current_process() {
-        let (checks, all) = (LastChecks::default(), Instances::from([0, 1, 2]));
+        let checks = LastChecks::default();
+        let all = Instances::from([0, 1, 2]);
         for instance in 0..3 {
             checks.record_probe(instance, instance != 1);
             checks.record_balancer(instance, instance != 2);

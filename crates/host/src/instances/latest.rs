@@ -74,7 +74,8 @@ mod tests {
     #[test]
     fn an_overtaken_response_is_replaced_by_the_newer_one() {
         let newest = LatestObservations::new(2);
-        let (first, second) = (newest.begin_request(), newest.begin_request());
+        let first = newest.begin_request();
+        let second = newest.begin_request();
         assert_eq!(newest.record_response(0, second, answer(11)).change, 11);
         assert_eq!(newest.record_response(1, first, answer(3)).change, 3, "of another keeper");
         assert_eq!(newest.record_response(0, first, answer(10)).change, 11, "the newer response overtook it");

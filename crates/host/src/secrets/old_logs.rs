@@ -89,13 +89,15 @@ mod tests {
     #[test]
     fn a_value_is_erased_across_chunks_and_after_a_hole_or_invalid_text() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, logs) = (dir.path().join("env"), dir.path().join("beside/instances/1/logs"));
+        let path = dir.path().join("env");
+        let logs = dir.path().join("beside/instances/1/logs");
         fs::write(&path, "A=hunter2-hunter2\n").unwrap();
         let mask = Masks::default().with(&[EnvironmentFile { path, optional: false }]);
         fs::create_dir_all(&logs).unwrap();
         fs::write(logs.join("empty.log"), "").unwrap();
         let text = |value: &[u8]| [&vec![b'.'; CHUNK_BYTES - 4], value, b"\n\xff", value].concat();
-        let (log, hole) = (logs.join("serve.log"), 1 << 16);
+        let log = logs.join("serve.log");
+        let hole = 1 << 16;
         fs::File::create(&log).unwrap().write_all_at(&text(b"hunter2-hunter2"), hole as u64).unwrap();
         erase(dir.path(), &mask, &mask).unwrap();
         assert!(fs::read(log).unwrap()[hole..] == text(b"[secret]       "));

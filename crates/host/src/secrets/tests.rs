@@ -42,8 +42,8 @@ impl Source {
 fn secrets(dir: &TempDir, count: usize) -> (Secrets, Arc<Source>) {
     let wanted = (0..count).map(|n| (format!("S{n}"), format!("ssm:/{n:03}").parse().unwrap())).collect();
     let root = dir.path().join("run");
-    let (cache, source) =
-        (SecretsFile { wanted, file: root.join("web.env"), root }, Arc::<Source>::default());
+    let cache = SecretsFile { wanted, file: root.join("web.env"), root };
+    let source = Arc::<Source>::default();
     (Secrets::with_cache(cache, source.clone(), &"web".parse().unwrap()), source)
 }
 
@@ -138,8 +138,8 @@ async fn a_cached_value_covers_for_a_failed_read_unless_the_cache_was_deleted() 
 async fn a_background_refresh_leaves_room_for_the_start_of_another_service() {
     let dir = tempfile::tempdir().unwrap();
     let (many, source) = secrets(&dir, COUNT);
-    let (root, wanted) =
-        (dir.path().join("run"), [("P".to_owned(), "ssm:/password".parse().unwrap())].into());
+    let root = dir.path().join("run");
+    let wanted = [("P".to_owned(), "ssm:/password".parse().unwrap())].into();
     let cache = SecretsFile { wanted, file: root.join("api.env"), root };
     let one = Secrets::with_cache(cache, source.clone(), &"api".parse().unwrap());
     many.before_start().await.unwrap();

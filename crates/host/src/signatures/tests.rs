@@ -39,7 +39,8 @@ impl Site {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        let (state, signers) = (dir.path(), dir.path().join("signers"));
+        let state = dir.path();
+        let signers = dir.path().join("signers");
         let text = format!(
             "agent.state_dir = {state:?}\ncluster.name = \"prod\"\nservice.web.signatures = {{ people = 2, signers = {signers:?} }}"
         );
@@ -128,7 +129,8 @@ impl Site {
 #[ignore = "needs ssh-keygen"]
 async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_once() {
     let Some(site) = Site::new() else { return };
-    let (ledger, ann) = (Ledger::default(), site.sign("ann", NAMESPACE, TEXT));
+    let ledger = Ledger::default();
+    let ann = site.sign("ann", NAMESPACE, TEXT);
     let mut all = ["ann", "laptop", "old", "eve"].map(|key| site.sign(key, NAMESPACE, TEXT)).to_vec();
     all.extend(
         TEXT.lines().map(|line| site.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),

@@ -111,7 +111,8 @@ async fn it_waits_for_all_dependencies_and_names_them() {
 #[tokio::test]
 async fn it_does_not_wait_for_ever() {
     let (order, _senders) = after(&["db"], Duration::from_millis(30));
-    let (ledger, supervisor) = (serving(), FakeSupervisor::new());
+    let ledger = serving();
+    let supervisor = FakeSupervisor::new();
     timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait times out");
 }
 

@@ -151,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_successor_keeps_identity_level_and_admin() {
-        let (old, assigned) = (described(""), Assignment { level: 3, ..Assignment::default() });
+        let old = described("");
+        let assigned = Assignment { level: 3, ..Assignment::default() };
         assert_eq!(old.check_successor(&described("agent.log = \"debug\""), &assigned), Ok(()));
         for (new, expected) in [
             (described("cluster.name = \"other\""), "changes cluster.name"),

@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn only_boot_time_changes_need_a_reboot() {
-        let (booted, current) = (system("motd", ""), system("switch-inhibitors", r#"{"added": "1"}"#));
+        let booted = system("motd", "");
+        let current = system("switch-inhibitors", r#"{"added": "1"}"#);
         for (file, text, expected) in [
             ("kernel-params", "quiet", Some("kernel-params")),
             ("switch-inhibitors", r#"{"dbus": "broker"}"#, Some("dbus")),

@@ -47,7 +47,8 @@ async fn systems_and_services_are_told_apart_in_the_store_and_in_a_cache() {
     let nixery = Nixery::new();
     let site = Site::new(&nixery, WEB);
     for make in [Nixery::offer, Nixery::build] {
-        let (path, service) = (make(&nixery, &system()), make(&nixery, &Recipe::default()));
+        let path = make(&nixery, &system());
+        let service = make(&nixery, &Recipe::default());
         assert_fails(site.stores.resolve(&path).await, "is a system release");
         assert_fails(site.store().resolve(&service).await, "is a service's release");
         assert_fails(site.stage(&system_release(&service).unwrap()).await, "is a service's release");
@@ -144,14 +145,16 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
 #[tokio::test]
 async fn members_go_with_their_index_unless_they_are_pinned() {
     let nixery = Nixery::new();
-    let (site, mut ids) = (Site::new(&nixery, WEB), Vec::new());
+    let site = Site::new(&nixery, WEB);
+    let mut ids = Vec::new();
     let paths = [(); 5].map(|()| nixery.build(&system()));
     for path in &paths[..4] {
         let release = site.resolve(&index(&nixery, &[("web", path, path)]).await).await;
         site.stage(&release).await.unwrap();
         ids.push(release.id);
     }
-    let (store, left) = (site.system(), || paths.each_ref().map(|path| nixery.is_valid(path)));
+    let store = site.system();
+    let left = || paths.each_ref().map(|path| nixery.is_valid(path));
     store.pin(&[paths[1].clone(), paths[4].clone()].into()).await.unwrap();
     store.collect(&[ids[0].clone()].into(), &BTreeSet::new()).await.unwrap();
     nixery.forget();

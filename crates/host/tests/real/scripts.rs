@@ -37,7 +37,8 @@ fn release(nixery: &Nixery, name: &str, programs: &[&str]) -> String {
 #[tokio::test]
 async fn a_script_release_is_private_never_migrates_and_is_repaired() {
     let nixery = Nixery::new();
-    let (site, source) = (Site::new(&nixery, SCRIPT), release(&nixery, "one", &["apply", "migrate"]));
+    let site = Site::new(&nixery, SCRIPT);
+    let source = release(&nixery, "one", &["apply", "migrate"]);
     fs::write(nixery.path("one/deployinator.toml"), "not a manifest").unwrap();
     let release = site.resolve(&source).await;
     assert!(!release.migrates && release.schema.is_none());
@@ -55,8 +56,10 @@ async fn a_script_release_is_private_never_migrates_and_is_repaired() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     let nixery = Nixery::new();
-    let (site, archive) = (Site::new(&nixery, SCRIPT), nixery.path("one.tar.zst"));
-    let (system, service) = (release(&nixery, "one", &["apply"]), release(&nixery, "web", &["serve"]));
+    let site = Site::new(&nixery, SCRIPT);
+    let archive = nixery.path("one.tar.zst");
+    let system = release(&nixery, "one", &["apply"]);
+    let service = release(&nixery, "web", &["serve"]);
     dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
         let unpacked = nixery.path("home/release");
@@ -81,8 +84,10 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
 async fn new_rules_apply_only_to_releases_that_have_not_run() {
     let nixery = Nixery::new();
     let site = Site::new(&nixery, SCRIPT);
-    let (old, other) = (release(&nixery, "old", &["apply"]), release(&nixery, "other", &["apply"]));
-    let (old, other) = (site.resolve(&old).await, site.resolve(&other).await);
+    let old = release(&nixery, "old", &["apply"]);
+    let other = release(&nixery, "other", &["apply"]);
+    let old = site.resolve(&old).await;
+    let other = site.resolve(&other).await;
     for release in [&old, &other] {
         site.stage(release).await.unwrap();
     }
@@ -97,7 +102,8 @@ async fn new_rules_apply_only_to_releases_that_have_not_run() {
 #[tokio::test]
 async fn collection_keeps_the_named_releases_and_systems() {
     let nixery = Nixery::new();
-    let (site, mut ids) = (Site::new(&nixery, SCRIPT), Vec::new());
+    let site = Site::new(&nixery, SCRIPT);
+    let mut ids = Vec::new();
     for name in ["a", "b", "c"] {
         let release = site.resolve(&release(&nixery, name, &["apply"])).await;
         site.stage(&release).await.unwrap();
@@ -110,7 +116,8 @@ async fn collection_keeps_the_named_releases_and_systems() {
 #[tokio::test]
 async fn a_leader_without_a_system_resolves_both_kinds_for_a_channel() {
     let nixery = Nixery::new();
-    let (site, system) = (Site::new(&nixery, ""), ServiceName::system());
+    let site = Site::new(&nixery, "");
+    let system = ServiceName::system();
     let path = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-nixos-system";
     for (source, id) in [(&*release(&nixery, "one", &["apply"]), "dir-"), (path, "mxgj")] {
         let found = site.stores.look_up(&system, source, Duration::ZERO).await.unwrap().unwrap();

@@ -41,7 +41,9 @@ impl Site {
     /// A host whose services use Nix, with `more` settings.
     pub(crate) fn new(nixery: &Nixery, more: &str) -> Self {
         let state = nixery.path("state");
-        let (dir, cache, key) = (nixery.store_dir(), nixery.cache(), &nixery.key);
+        let dir = nixery.store_dir();
+        let cache = nixery.cache();
+        let key = &nixery.key;
         let own = format!(
             "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{more}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
              store_dir = {dir:?}\nsubstituters = [{cache:?}]\ntrusted_public_keys = [{key:?}]"
@@ -76,7 +78,8 @@ impl Site {
 
     /// Signs a statement about `service` with the key of [`signature_rule`], and submits it as a signature for the system.
     pub(crate) async fn sign(&self, nixery: &Nixery, service: &str, release: &Release) {
-        let (id, file) = (release.id.as_str(), nixery.path(service));
+        let id = release.id.as_str();
+        let file = nixery.path(service);
         let content = self.stores.content_to_sign(&release.id).await.unwrap();
         fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
             .unwrap();

@@ -83,7 +83,8 @@ mod tests {
             (("r3", "c1 r2"), ("r2x", "c1"), Lineage::Rival),
             (("c9", ""), ("r2", "c1"), Lineage::Stranger),
         ] {
-            let (theirs, mine) = (succession(theirs.0, theirs.1), succession(mine.0, mine.1));
+            let theirs = succession(theirs.0, theirs.1);
+            let mine = succession(mine.0, mine.1);
             assert_eq!(theirs.lineage(&mine), expected, "{theirs:?} to {mine:?}");
         }
     }

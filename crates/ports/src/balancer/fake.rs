@@ -249,7 +249,8 @@ mod tests {
 
     #[test]
     fn an_outage_lasts_until_it_is_lifted_and_changes_nothing() {
-        let (balancer, h1) = (FakeBalancer::new(), target("h1", 1));
+        let balancer = FakeBalancer::new();
+        let h1 = target("h1", 1);
         balancer.outage(Some(FaultKind::Throttled));
         for _ in 0..3 {
             assert_eq!(finish(balancer.join(&h1)).unwrap_err().kind, FaultKind::Throttled);
@@ -262,7 +263,8 @@ mod tests {
 
     #[test]
     fn a_stalled_balancer_admits_and_drains_no_target() {
-        let (balancer, h1) = (FakeBalancer::new(), target("h1", 1));
+        let balancer = FakeBalancer::new();
+        let h1 = target("h1", 1);
         balancer.stall(true);
         finish(balancer.join(&h1)).unwrap();
         for _ in 0..3 {

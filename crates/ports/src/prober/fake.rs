@@ -75,8 +75,10 @@ mod tests {
 
     #[test]
     fn every_service_answers_as_it_is_told_to() {
-        let (prober, spec) = (FakeProber::new(), ProbeSpec::Tcp { timeout: Duration::from_secs(1) });
-        let (one, two) = (([127, 0, 0, 1], 1).into(), ([127, 0, 0, 1], 2).into());
+        let prober = FakeProber::new();
+        let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
+        let one = ([127, 0, 0, 1], 1).into();
+        let two = ([127, 0, 0, 1], 2).into();
         let probe = |address| match pin!(prober.probe(&spec, address))
             .poll(&mut Context::from_waker(Waker::noop()))
         {

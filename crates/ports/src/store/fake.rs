@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn fails_as_scripted_and_does_nothing_then() {
-        let (store, release) = (FakeStore::new(2), release(1, false));
+        let store = FakeStore::new(2);
+        let release = release(1, false);
         store.offer(&release);
         store.fail([FaultKind::Throttled, FaultKind::Transient]);
         assert_eq!(
@@ -255,7 +256,8 @@ mod tests {
 
     #[test]
     fn a_source_that_holds_another_release_now_is_not_staged() {
-        let (store, old) = (FakeStore::new(2), release(1, false));
+        let store = FakeStore::new(2);
+        let old = release(1, false);
         store.offer(&Release { source: old.source.clone(), ..release(2, false) });
         assert_eq!(finish(store.stage(&old, &Progress::ignored())).unwrap_err().kind, FaultKind::Permanent);
         assert_eq!(finish(store.staged()).unwrap(), BTreeSet::new());

@@ -222,14 +222,17 @@ async fn a_late_snapshot_does_not_replace_a_newer_one() {
 #[tokio::test]
 async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
     let dir = filled().await;
-    let (store, path) = (open(dir.path()).unwrap(), dir.path().join(FILE_NAME));
+    let store = open(dir.path()).unwrap();
+    let path = dir.path().join(FILE_NAME);
     let promise = |term| {
         let vote = Vote::<Tally>::new_committed(term, node());
         store.put(KEY_VOTE, vote.clone()).unwrap();
         (vote, fs::read(&path).unwrap())
     };
-    let ((_, before), (vote, after)) = (promise(4), promise(5));
-    let (mut refused, copy) = (0, TempDir::new().unwrap());
+    let (_, before) = promise(4);
+    let (vote, after) = promise(5);
+    let mut refused = 0;
+    let copy = TempDir::new().unwrap();
     for (at, page) in after.chunks(PAGE_BYTES).enumerate().skip(1) {
         let from = at * PAGE_BYTES;
         let old = before.get(from..).unwrap_or_default();

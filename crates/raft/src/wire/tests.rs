@@ -57,7 +57,8 @@ fn kinds_keep_their_names() {
 }
 
 fn append() -> AppendEntriesRequest<Raft> {
-    let (prev_log_id, leader_commit) = (Some(log_id(6)), Some(log_id(5)));
+    let prev_log_id = Some(log_id(6));
+    let leader_commit = Some(log_id(5));
     AppendEntriesRequest { vote: leader_vote(), prev_log_id, entries: entries().into(), leader_commit }
 }
 
@@ -117,7 +118,8 @@ fn snapshots(golden: &mut Golden) {
     };
     written(golden.take("snapshot"), &install);
     written(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
-    let (vote, upto) = (leader_vote().into(), Some(log_id(12).into()));
+    let vote = leader_vote().into();
+    let upto = Some(log_id(12).into());
     written(golden.take("snapshot_part"), &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 });
     written(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
     let deposed = PartTaken { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };

@@ -77,7 +77,8 @@ impl Wires {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let listener = TcpListener::from_std(listener)?;
-        let (wires, ends) = (self.clone(), [from.clone(), to.clone()]);
+        let wires = self.clone();
+        let ends = [from.clone(), to.clone()];
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 tokio::spawn(wires.clone().connect(near, ends.clone()));

@@ -107,7 +107,7 @@ fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
     // A non-empty directory cannot be removed, just like a populated cgroup.
     group.create(&limits).unwrap();
     let room: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
-    assert!(2 <= room, "the keeper enters it, and its child is one more: {room}");
+    assert!(room >= 2, "the keeper enters it, and its child is one more: {room}");
     empty();
     group.limit(&limits).unwrap();
     assert_eq!(fs::read_to_string(&file).unwrap(), "1", "of its own the program has what it was given");

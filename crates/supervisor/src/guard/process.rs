@@ -170,7 +170,8 @@ mod tests {
     #[test]
     fn without_its_record_the_guard_goes_back_and_does_not_reboot() {
         let temporary = tempfile::tempdir().unwrap();
-        let (dir, mut trial) = (&temporary.path().join("missing"), trial(Stage::Activating));
+        let dir = &temporary.path().join("missing");
+        let mut trial = trial(Stage::Activating);
         (trial.progress.activated, trial.progress.drained) = (true, true);
         let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
         for (seconds, result, action) in [
@@ -203,7 +204,8 @@ mod tests {
     #[test]
     fn the_guard_removes_itself_after_the_end_but_not_for_an_unknown_record() {
         let dir = tempfile::tempdir().unwrap();
-        let (program, ended) = (dir.path().join("guard"), trial(Stage::Ended(Outcome::Kept)));
+        let program = dir.path().join("guard");
+        let ended = trial(Stage::Ended(Outcome::Kept));
         fs::write(&program, "").unwrap();
         files::write_trial(dir.path(), &Trial { format: FORMAT + 1, ..ended.clone() }).unwrap();
         assert!(run(dir.path()).unwrap_err().to_string().contains("needs a newer deployinatord"));

@@ -264,7 +264,8 @@ mod tests {
     fn a_service_gets_a_path_only_where_it_may_go() {
         let root = tempfile::tempdir().unwrap();
         let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
-        let (dir, folder) = (root.path().join("services/web"), root.path().join(FOLDER));
+        let dir = root.path().join("services/web");
+        let folder = root.path().join(FOLDER);
         fs::create_dir(&folder).unwrap();
         mode(&folder, 0o711);
         mode(root.path(), 0o711);

@@ -83,7 +83,7 @@ mod tests {
         fs::write(&path, "one\n").unwrap();
         ensure(&path, 16 << 20).unwrap();
         let metadata = fs::metadata(&path).unwrap();
-        assert_eq!((metadata.len(), 1 << 20 <= metadata.blocks() * 512), (4, true));
+        assert_eq!((metadata.len(), metadata.blocks() * 512 >= 1 << 20), (4, true));
         release(&path).unwrap();
         let metadata = fs::metadata(&path).unwrap();
         assert_eq!((metadata.len(), metadata.blocks() * 512 < 64 << 10), (4, true));

@@ -83,7 +83,8 @@ mod tests {
         };
         let from =
             |source: [u8; 4], listed| Rejection { source: source.into(), listed, cause: String::new() };
-        let (mut rejections, later) = (Rejections::default(), Duration::from_secs(1));
+        let mut rejections = Rejections::default();
+        let later = Duration::from_secs(1);
         for last in 0..=255 {
             rejections.record(&settings, from([192, 0, 2, last], false), Duration::ZERO);
         }

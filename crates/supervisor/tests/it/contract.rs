@@ -115,7 +115,9 @@ async fn a_start_runs_and_is_started_once<B: Fixture>(fixture: &B) {
     assert!(first.change > before.change);
     assert_eq!(first.fence, Some(fence(5)));
     let pid = pid(&first);
-    let (release, fence, status) = (launch.release.clone(), fence(5), None);
+    let release = launch.release.clone();
+    let fence = fence(5);
+    let status = None;
     let wanted = Process::Running { release, fence, pid, restarts: 0, ready: true, status, unheard: false };
     assert_eq!(first.process, wanted);
     assert_eq!(fixture.supervisor().start(&launch).await.unwrap().process, wanted);

@@ -36,7 +36,8 @@ async fn socket(world: &World) -> PathBuf {
 
 #[tokio::test]
 async fn one_socket_outlasts_a_crash_and_a_stop_and_is_closed_when_nothing_follows() {
-    let (world, address) = (World::new(), address(7301));
+    let world = World::new();
+    let address = address(7301);
     let first = pid(&world.client.start(&launch(&world, 5, Some(address))).await.unwrap());
     assert_eq!(world.file("got").await, format!("1 {first} /dev/null\n"));
     let held = socket(&world).await;
@@ -56,7 +57,8 @@ async fn one_socket_outlasts_a_crash_and_a_stop_and_is_closed_when_nothing_follo
 
 #[tokio::test]
 async fn a_taken_port_is_no_fault_of_the_release_and_the_next_keeper_listens_anew() {
-    let (world, address) = (World::new(), address(7302));
+    let world = World::new();
+    let address = address(7302);
     let stranger = TcpListener::bind(address).unwrap();
     let refused = world.client.start(&launch(&world, 5, Some(address))).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Fault(_)), "{refused:?}");

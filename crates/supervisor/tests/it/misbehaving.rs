@@ -88,7 +88,8 @@ async fn who_writes_a_gigabyte_at_once_takes_hardly_more_room_than_it_may() {
     };
     let before = resident();
     fs::write(world.root().join("go"), "go\n").unwrap();
-    let (mut most_bytes, mut most_memory) = (0, 0);
+    let mut most_bytes = 0;
+    let mut most_memory = 0;
     until("it to have written all", || {
         most_bytes = most_bytes.max(logged_bytes(&world));
         most_memory = most_memory.max(resident());

@@ -17,7 +17,8 @@ const OUT: Option<u16> = Some(503);
 #[tokio::test]
 async fn a_target_passes_only_while_it_is_admitted_and_healthy() {
     let rig = Rig::new().await;
-    let (client, [one, two]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, two] = rig.targets();
     client.join(&one).await.unwrap();
     assert_eq!([rig.ask(Some(&one)).await, rig.ask(Some(&two)).await, rig.ask(None).await], [OK, OUT, OK]);
     client.join(&two).await.unwrap();
@@ -65,7 +66,8 @@ async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
         std::process::Command::new("cp").arg(&rig.options.program).arg(&newer).status().unwrap().success()
     );
     rig.options.program = newer.clone();
-    let (client, pid) = (rig.client(), rig.pid().await);
+    let client = rig.client();
+    let pid = rig.pid().await;
     let checks = async {
         loop {
             assert_eq!(rig.ask(Some(&one)).await, OK);
@@ -79,7 +81,8 @@ async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
 #[tokio::test]
 async fn a_call_that_reaches_a_closing_socket_is_sent_again() {
     let rig = Rig::new().await;
-    let (client, [one, _]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, _] = rig.targets();
     std::fs::create_dir_all(&rig.options.dir).unwrap();
     let old = tokio::net::UnixListener::bind(rig.options.dir.join("responder.sock")).unwrap();
     let closes_without_reading = async move {
@@ -132,7 +135,8 @@ async fn refuses(rig: &Rig, client: &ResponderClient, words: &str) {
 async fn missing_and_unlisted_checks_allow_no_rollout_and_end_no_drain() {
     let mut rig = Rig::new().await;
     rig.options.settings.from = vec![([127, 0, 0, 2].into(), 32)];
-    let (client, [one, _]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, _] = rig.targets();
     client.join(&one).await.unwrap();
     refuses(&rig, &client, "no balancer checks").await;
     let _unlisted = rig.checker([127, 0, 0, 3], true);
@@ -154,14 +158,16 @@ async fn missing_and_unlisted_checks_allow_no_rollout_and_end_no_drain() {
 async fn checks_that_name_no_target_allow_neither_two_sides_nor_single_instances() {
     let mut rig = Rig::new().await;
     let _checker = rig.checker([127, 0, 0, 1], false);
-    let (client, [one, _]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, _] = rig.targets();
     eventually("usable", async || client.check(&one).await.is_ok()).await;
     assert!(
         client.two_targets_obstacle().await.unwrap().unwrap().contains("do not name their target's port")
     );
     rig.options.needs_names = true;
     refuses(&rig, &rig.client(), "which instances_at_once needs").await;
-    let (client, [_, two]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [_, two] = rig.targets();
     for target in [&one, &two] {
         client.join(target).await.unwrap();
     }
@@ -189,7 +195,8 @@ async fn an_idle_connection_delays_a_drain_only_until_its_limit() {
     let mut rig = Rig::new().await;
     rig.options.drain = Duration::from_millis(300);
     let _checker = rig.checker([127, 0, 0, 1], true);
-    let (client, [one, _]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, _] = rig.targets();
     client.join(&one).await.unwrap();
     let _idle = std::net::TcpStream::connect(one.address).unwrap();
     client.leave(&one).await.unwrap();

@@ -98,7 +98,8 @@ fn the_time_in_which_no_host_has_a_step_is_a_wait() {
 
 #[test]
 fn a_download_that_has_not_ended_is_not_a_wait() {
-    let (events, staging) = ([(0, "began"), (2, "staged")], Activity::Rollout(RolloutWord::Staging));
+    let events = [(0, "began"), (2, "staged")];
+    let staging = Activity::Rollout(RolloutWord::Staging);
     assert_eq!(phases(RolloutWord::Staging, false, &events), [(staging, 60)]);
     assert_eq!(phases(RolloutWord::Staging, true, &events), [(staging, 2), (Activity::Waiting, 58)]);
 }

@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn a_link_at_the_temporary_name_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, other) = (dir.path().join("backup"), dir.path().join("other"));
+        let path = dir.path().join("backup");
+        let other = dir.path().join("other");
         fs::write(&other, "untouched").unwrap();
         symlink(&other, temporary(&path)).unwrap();
         replace(&path, b"new", PRIVATE).unwrap();

@@ -8,7 +8,8 @@ use crate::system::{Definition, Fleet, contains, play};
 
 /// Pushes a system that must be refused for `reason` before any host drains.
 async fn is_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<()> {
-    let (path, pids) = (fleet.user.publish("refused", system)?, fleet.service_pids()?);
+    let path = fleet.user.publish("refused", system)?;
+    let pids = fleet.service_pids()?;
     contains(&fleet.push(&path, 3).await?, &[reason])?;
     fleet.abort().await?;
     ensure!(fleet.service_pids()? == pids, "a service was restarted");

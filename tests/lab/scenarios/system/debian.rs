@@ -83,14 +83,16 @@ while os.path.exists('/run/upgrading'): time.sleep(0.1)
 async fn s36_debian_hosts_wait_for_the_package_manager_and_notice_new_kernels() -> Result<()> {
     play(3, async |fleet| {
         fleet.start_debian().await?;
-        let (traffic, host) = (fleet.traffic(), &fleet.hosts[0]);
+        let traffic = fleet.traffic();
+        let host = &fleet.hosts[0];
         host.shell(&format!("cat >/usr/local/upgrade.py <<'END'\n{UPGRADE}END"))?;
         let upgrade = "systemd-run --quiet /usr/bin/python3 /usr/local/upgrade.py; until [ -e /run/upgrading ]; do sleep 0.1; done";
         let kernel = |version| format!("touch /boot/vmlinuz-{version}.$(uname -r)");
 
         // The host stays in service while the lock is held. It does not reboot for a kernel that it already had.
         host.shell(&format!("{upgrade}; {}", kernel(98)))?;
-        let (pid, first) = (host.service_pid()?, write_release(fleet, "first", fleet.system(), "")?);
+        let pid = host.service_pid()?;
+        let first = write_release(fleet, "first", fleet.system(), "")?;
         tokio::try_join!(fleet.push(&first, 0), async {
             fleet.shows("system status", "holds dpkg's lock").await?;
             ensure!(host.service_pid()? == pid, "the host has drained");

@@ -44,7 +44,8 @@ async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Resu
     play(1, async |fleet| {
         configure(fleet, code_block(REMOTE_SERVER, "Configure the server")?).await?;
         fleet.start().await?;
-        let (release, pids) = (code_block(REMOTE_SERVER, "Release")?, fleet.service_pids()?);
+        let release = code_block(REMOTE_SERVER, "Release")?;
+        let pids = fleet.service_pids()?;
         let traffic = fleet.traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
         contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
@@ -78,7 +79,8 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
         fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
         fleet.start().await?;
         let identities = || fleet.hosts.iter().map(|host| host.shell(IDENTITY)).collect::<Result<Vec<_>>>();
-        let (traffic, before) = (fleet.traffic(), identities()?);
+        let traffic = fleet.traffic();
+        let before = identities()?;
         let release = async |label, system: Definition, code| {
             let path = publish_from_ci(fleet, label, &system).await?;
             // `watch` shows the previous rollout until this one has replaced it.
@@ -104,8 +106,8 @@ async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() 
 
 /// Returns the system that the fleet ends on. The window stays open.
 async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
-    let (nightly, two_weekly) =
-        (code_block(CHANNEL, "Update every night")?, code_block(CHANNEL, "Update every second week")?);
+    let nightly = code_block(CHANNEL, "Update every night")?;
+    let two_weekly = code_block(CHANNEL, "Update every second week")?;
     let held = async |label, gate| {
         let path = publish_from_ci(fleet, label, &fleet.system()).await?;
         fleet.shows("system history --output json", &format!("nixos-system-{label}")).await?;
@@ -119,7 +121,8 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     };
 
     set_schedule(fleet, nightly, 6, 0).await?;
-    let (noon, evening) = (held("noon", "nightly").await?, held("evening", "nightly").await?);
+    let noon = held("noon", "nightly").await?;
+    let evening = held("evening", "nightly").await?;
     fleet.shows("system history", "superseded").await?;
     set_schedule(fleet, nightly, -2, 0).await?;
     completes(&evening).await?;
@@ -153,7 +156,8 @@ async fn set_schedule(fleet: &Fleet, policy: &str, opens_in_hours: i64, started_
 
 async fn publish_from_ci(fleet: &Fleet, label: &str, system: &Definition) -> Result<String> {
     let path = edit_flake(fleet, label, system)?;
-    let (cache, job) = (fleet.user.cache.folder.display(), code_block(CHANNEL, "Publish from CI")?);
+    let cache = fleet.user.cache.folder.display();
+    let job = code_block(CHANNEL, "Publish from CI")?;
     fleet.user.shell(&format!("FLEET=nightly CACHE=file://{cache} WEB_ROOT={SHARED}\n{job}"), 0).await?;
     Ok(path)
 }

@@ -35,7 +35,8 @@ async fn s23_an_unreachable_host_goes_back() -> Result<()> {
 
 /// The canary has already kept the system, and must return to one that was never a release.
 async fn second_host_fails(fleet: &Fleet, image: &str) -> Result<()> {
-    let (traffic, flag) = (fleet.traffic(), format!("{SHARED}/fail"));
+    let traffic = fleet.traffic();
+    let flag = format!("{SHARED}/fail");
     let system = fleet.system().on_activation(&format!("[ ! -e {flag} ]"));
     let path = fleet.user.publish("second-fails", &system)?;
     tokio::try_join!(fleet.push(&path, 1), async {

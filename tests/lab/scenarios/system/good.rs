@@ -104,12 +104,14 @@ async fn s27_a_signed_index_gives_each_host_its_own_system() -> Result<()> {
             .system()
             .set("system.signatures", json!({ "people": 1, "signers": "/etc/allowed_signers" }))
             .file("etc/allowed_signers", &format!("ann {}\n", fleet.user.ssh_key()?));
-        let (web, db) = (fleet.system(), fleet.system().named("db"));
+        let web = fleet.system();
+        let db = fleet.system().named("db");
         fleet.launch(&fleet.user.build("db-image", &db)?).await?;
         fleet.start().await?;
         let traffic = fleet.traffic();
 
-        let (web_1, db_1) = (fleet.user.publish("web-1", &web)?, fleet.user.publish("db-1", &db)?);
+        let web_1 = fleet.user.publish("web-1", &web)?;
+        let db_1 = fleet.user.publish("db-1", &db)?;
         let index = pack(fleet, &format!("web={web_1} db={db_1}")).await?;
         fleet.user.builder.sign(&index)?;
         fleet.user.builder.publish(&index, &fleet.user.cache.folder)?;
@@ -118,7 +120,8 @@ async fn s27_a_signed_index_gives_each_host_its_own_system() -> Result<()> {
         fleet.hosts[1].shell(&format!("test ! -e {db_1}"))?;
 
         // These are in no cache.
-        let (web_2, db_2) = (fleet.user.build("web-2", &web)?, fleet.user.build("db-2", &db)?);
+        let web_2 = fleet.user.build("web-2", &web)?;
+        let db_2 = fleet.user.build("db-2", &db)?;
         let index = pack(fleet, &format!("web={web_2} db={db_2}")).await?;
         push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_2, &web_2, &web_2]).await?;
 

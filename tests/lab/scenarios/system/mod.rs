@@ -34,7 +34,8 @@ impl Failure {
         let check = async {
             let path = fleet.user.publish(self.label, &self.system)?;
             let all_boots = || fleet.boots().iter().sum::<usize>();
-            let (traffic, before) = (fleet.traffic(), all_boots());
+            let traffic = fleet.traffic();
+            let before = all_boots();
             contains(&fleet.push(&path, 1).await?, &[self.reason])?;
             fleet.is_on(old).await?;
             ensure!(all_boots() - before == self.boots, "{} boots", all_boots() - before);

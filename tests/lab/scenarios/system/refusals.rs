@@ -10,7 +10,9 @@ use crate::system::{contains, play};
 async fn s28_a_wrong_system_is_refused_before_any_drain() -> Result<()> {
     play(3, async |fleet| {
         let image = fleet.start().await?;
-        let (traffic, pids, system) = (fleet.traffic(), fleet.service_pids()?, || fleet.system());
+        let traffic = fleet.traffic();
+        let pids = fleet.service_pids()?;
+        let system = || fleet.system();
         let web = fleet.base.settings["service"]["web"].clone();
         let no_agent = r#"{"name": "web", "agent": "@package@/bin/missing"}"#;
         let cases = [

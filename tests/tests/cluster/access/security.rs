@@ -84,7 +84,8 @@ async fn everybody_does_what_their_certificate_allows_and_is_told_what_is_missin
         + &fs::read_to_string(folder("stranger").join("ca.crt"))?;
     fs::write(folder("stranger").join("ca.crt"), mixed)?;
 
-    let (engineer, host) = (folder(trust::PERSON), folder("h1.tls"));
+    let engineer = folder(trust::PERSON);
+    let host = folder("h1.tls");
     for (who, arguments, code, says) in [
         (Some(&engineer), "policy show web", 0, ""),
         (Some(&engineer), "hosts drain h3 --wait", 0, ""),
@@ -238,7 +239,7 @@ async fn a_fleet_of_the_first_release_goes_over_to_tls_in_the_middle_of_a_rollou
         let name = stage.fleet.agents[number].host.clone();
         within(&format!("{name} is heard of again"), async || {
             let shown = tests::show(&stage, number).await.ok().filter(|shown| !shown.stale)?;
-            shown.hosts.iter().any(|host| host.host == name && 1 < host.level).then_some(())
+            shown.hosts.iter().any(|host| host.host == name && host.level > 1).then_some(())
         })
         .await?;
         if number == 1 {

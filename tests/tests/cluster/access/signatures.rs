@@ -29,7 +29,8 @@ fn stage() -> Result<Option<Stage>> {
             ended => ensure!(ended?.success(), "make a key"),
         }
     }
-    let (public, signers) = (|file| fs::read_to_string(stage.dir().join(file)), stage.dir().join("signers"));
+    let public = |file| fs::read_to_string(stage.dir().join(file));
+    let signers = stage.dir().join("signers");
     fs::write(&signers, format!("ann {}bob {}", public("ann.pub")?, public("bob.pub")?))?;
     fs::set_permissions(signers, fs::Permissions::from_mode(0o644))?;
     Ok(Some(stage))
@@ -66,7 +67,8 @@ async fn a_push_waits_for_two_people_and_a_reboot_does_not() -> Result<()> {
     stage.fleet.formed().await?;
     let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
     waits(&mut stage, "0 of 2 people signed").await?;
-    let (rollout, ip) = (format!("r{} --yes", push.rollout), stage.fleet.agents[0].address.ip());
+    let rollout = format!("r{} --yes", push.rollout);
+    let ip = stage.fleet.agents[0].address.ip();
 
     let (code, said) = typed(&stage, &[0], &sign(&stage, "--service web", "bob")).await?;
     assert!(
@@ -129,7 +131,8 @@ async fn what_a_host_ran_before_counts_there_and_a_new_host_needs_signatures() -
 async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_named() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     let public = |file| fs::read_to_string(stage.dir().join(file));
-    let (laptop, desk) = (public("ann.pub")?, public("eve.pub")?);
+    let laptop = public("ann.pub")?;
+    let desk = public("eve.pub")?;
     fs::write(stage.dir().join("signers"), format!("ann@home {laptop}ann@work {laptop}ann@work {desk}"))?;
     stage.fleet.add()?;
     ensure!(require(&stage, 0)?.checks().await?.said.contains("lets only 1 sign"));
@@ -158,7 +161,8 @@ async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()
     waits(&mut stage, "0 of 2 people signed").await?;
 
     // util-linux's `script` provides the terminal.
-    let (cli, mut script) = (stage.fleet.cli(), tokio::process::Command::new("script"));
+    let cli = stage.fleet.cli();
+    let mut script = tokio::process::Command::new("script");
     let typed = format!("\"$PROGRAM\" {}", sign(&stage, &format!("r{}", push.rollout), "ann"));
     script.args(["-q", "-e", "-c", &typed, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
     script.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -170,7 +174,7 @@ async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()
     for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
         while !String::from_utf8_lossy(&screen).contains(prompt) {
             let read = timeout(PATIENCE, output.read_buf(&mut screen)).await??;
-            ensure!(0 < read, "no {prompt:?} in {}", String::from_utf8_lossy(&screen));
+            ensure!(read > 0, "no {prompt:?} in {}", String::from_utf8_lossy(&screen));
         }
         keys.write_all(reply.as_bytes()).await?;
     }
@@ -183,7 +187,8 @@ async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()
 async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     // Like OpenSSH 8.7, it crashes where it would find the signer.
-    let (bin, path) = (stage.dir().join("bin"), env::var("PATH")?);
+    let bin = stage.dir().join("bin");
+    let path = env::var("PATH")?;
     let script = format!(
         "#!/bin/sh\nPATH='{path}' ssh-keygen \"$@\" || exit\n[ \"$2\" != find-principals ] || {{ ulimit -c 0; kill -SEGV $$; }}\n"
     );

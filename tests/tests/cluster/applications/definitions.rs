@@ -122,7 +122,8 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
     let stage = start(Stage::set(1).await?, "beside = 8210").await?;
     let good = release(&stage, "good", &format!("port = 8200\n{HEALTHY}"))?;
     done(&stage, &[0], &format!("push {good} --wait")).await?;
-    let (agent, pid) = (&stage.fleet.agents[0], service_pid(&stage.fleet.agents[0])?);
+    let agent = &stage.fleet.agents[0];
+    let pid = service_pid(&stage.fleet.agents[0])?;
     let _taken = TcpListener::bind((agent.address.ip(), 8500))?;
     let worker_at = |port| format!("port = 8200\n{WORKER}\nport = {port}");
     for (number, (web, refusal)) in [
@@ -196,8 +197,8 @@ async fn a_service_writes_to_its_own_folders_only() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source() -> Result<()> {
-    let (staging, prod) =
-        (start(Stage::headless(2, "")?, "").await?, start(Stage::headless(1, "")?, "").await?);
+    let staging = start(Stage::headless(2, "")?, "").await?;
+    let prod = start(Stage::headless(1, "")?, "").await?;
     let gate = staging.dir().join("gate");
     for name in ["one", "two", "three"] {
         let source = release(&staging, name, &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
@@ -244,7 +245,8 @@ async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
     assert_eq!(served(&stage, 8200).await?, first);
 
     done(&stage, &[0], &push("three", WORKER)?).await?;
-    let (third, without) = (served(&stage, 8200).await?, push("four", "")?);
+    let third = served(&stage, 8200).await?;
+    let without = push("four", "")?;
     ends_with(
         &stage,
         &[],

@@ -15,7 +15,8 @@ fn release(stage: &Stage, recipe: &Recipe, manifest: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn variables_and_the_link_roll_out_and_back_with_the_code() -> Result<()> {
     let stage = Stage::formed(1).await?;
-    let (seen, link) = (stage.dir().join("seen"), stage.fleet.agents[0].state.join("current/web"));
+    let seen = stage.dir().join("seen");
+    let link = stage.fleet.agents[0].state.join("current/web");
     let bad = Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") };
     stage.watch(&stage.push(&stage.release(&bad)?, tests::policy()).await?).ended().await?;
     assert!(!link.is_symlink());
@@ -106,7 +107,8 @@ async fn a_drained_host_offers_no_release_below_the_floor() -> Result<()> {
 #[ignore = "slow"]
 async fn a_command_runs_during_a_downtime_and_an_undone_migration_runs_again() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
-    let (source, gate) = (stage.release(&Recipe::good("two"))?, stage.dir().join("gate"));
+    let source = stage.release(&Recipe::good("two"))?;
+    let gate = stage.dir().join("gate");
     let script = format!("#!/bin/sh\ntouch {gate:?}\nwhile [ -e {gate:?} ]; do sleep 0.1; done\n");
     fs::write(format!("{source}/bin/migrate"), script)?;
     for _ in 0..2 {

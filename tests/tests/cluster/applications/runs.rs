@@ -53,7 +53,8 @@ async fn streams_and_exit_codes_pass_through_on_the_chosen_host() -> Result<()> 
     let script = "sleep 600 & cat; echo $DEPLOYINATOR_HOST $(cat NAME) >&2; exit 42";
     let mut child = shell(&stage, &["--host", "h2"], script).spawn()?;
     let data: Vec<u8> = (0..=255).cycle().take(5 << 20).collect();
-    let (mut input, sent) = (child.stdin.take().context("its input")?, data.clone());
+    let mut input = child.stdin.take().context("its input")?;
+    let sent = data.clone();
     tokio::spawn(async move { input.write_all(&sent).await });
     let output = timeout(PATIENCE, child.wait_with_output()).await??;
     assert_eq!((output.status.code(), str::from_utf8(&output.stderr)?), (Some(42), "h2 one\n"));
@@ -101,7 +102,8 @@ async fn a_lost_connection_stops_the_command_without_ending_its_input() -> Resul
 async fn a_detached_command_survives_the_agent_and_rollouts_and_pins_its_release() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let link = stage.fleet.agents[0].state.join("current/web");
-    let (pinned, gate) = (fs::read_link(&link)?, stage.dir().join("gate"));
+    let pinned = fs::read_link(&link)?;
+    let gate = stage.dir().join("gate");
     let id = detach(&stage, &format!("until [ -e {gate:?} ]; do sleep 0.1; done; cat NAME; exit 7")).await?;
     stage.fleet.kill(0)?;
     OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)

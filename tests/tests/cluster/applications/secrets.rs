@@ -65,8 +65,9 @@ async fn a_wrong_value_stops_at_one_host_and_values_are_only_where_the_guide_say
     let source = stage.release(&recipe("one"))?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\ntest -n \"$PASSWORD\"\n")?;
     assert_eq!(stage.watch(&stage.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
-    let (load, listed, pids) =
-        (stage.load()?, done(&stage, &[3], "secrets list").await?, stage.pids().await?);
+    let load = stage.load()?;
+    let listed = done(&stage, &[3], "secrets list").await?;
+    let pids = stage.pids().await?;
 
     let wrong = import(&stage, "PASSWORD=wrong-marker-two\nEXTRA=1", "--wait")?;
     said += &ends_with(&stage, &[], 3, &wrong, (1, "starts with [secret]")).await?;
@@ -177,7 +178,8 @@ async fn a_host_that_missed_two_changes_catches_up() -> Result<()> {
 #[ignore = "slow"]
 async fn after_all_copies_are_lost_nothing_starts_until_they_are_set_again() -> Result<()> {
     let mut stage = formed(Stage::set(1).await?).await?;
-    let (command, backup) = (import(&stage, "PASSWORD=first", "")?, stage.dir().join("backup"));
+    let command = import(&stage, "PASSWORD=first", "")?;
+    let backup = stage.dir().join("backup");
     done(&stage, &[0], &command).await?;
     stage.serve(&recipe("one")).await?;
     done(&stage, &[0], &format!("cluster backup --to {}", backup.display())).await?;

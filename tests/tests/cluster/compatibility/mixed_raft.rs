@@ -80,7 +80,8 @@ async fn commit(stage: &Stage, number: usize, entries: usize) -> Result<()> {
         v1::HostRequest { service: SERVICE.into(), host: agent.host.clone(), by: by("fill the log") };
     let mut callers = JoinSet::new();
     for _ in 0..entries.min(CALLERS) {
-        let (mut client, request) = (client(agent.address).await?, request.clone());
+        let mut client = client(agent.address).await?;
+        let request = request.clone();
         callers.spawn(async move {
             for _ in 0..entries.div_ceil(CALLERS) {
                 client.exclude_host(request.clone()).await?;

@@ -66,7 +66,8 @@ async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> 
     assert_eq!((service.quarantine.len(), service.migrations.len()), (2, 3));
     let outcomes: Vec<_> =
         stage.history_at(0).await?.iter().map(|it| it.phase.clone().unwrap_or_default().outcome()).collect();
-    let (done, back) = (v1::Outcome::Completed, v1::Outcome::RolledBack);
+    let done = v1::Outcome::Completed;
+    let back = v1::Outcome::RolledBack;
     assert_eq!(outcomes, [v1::Outcome::FailedInMigration, done, back, done, done]);
 
     // Among them pushes of what was quarantined, of what was migrated by the recorded release, and of something new.

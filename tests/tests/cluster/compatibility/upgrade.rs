@@ -179,7 +179,7 @@ async fn agents_of_two_releases_work_together_and_the_newer_behaviour_begins_onc
     rolls(&mut stage, &push).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(0 < totals.requests, "there was no load");
+    assert!(totals.requests > 0, "there was no load");
     Ok(())
 }
 
@@ -215,7 +215,7 @@ async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the
     }
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(0 < totals.requests, "there was no load");
+    assert!(totals.requests > 0, "there was no load");
     assert_eq!(stage.history_at(0).await?.len(), 7);
     Ok(())
 }
@@ -230,7 +230,8 @@ async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet
     }
     reaches_level(&stage, Kind::Next.level()).await?;
 
-    let (knows, at) = (release.level, Kind::Next.level());
+    let knows = release.level;
+    let at = Kind::Next.level();
     let words = if release.level < 3 {
         format!("this agent knows fleet level {knows}, the cluster is at {at}: install the release of")
     } else {
@@ -254,7 +255,8 @@ async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet
     stage.all_on(&first.release.context("a release")?.id).await?;
     assert_eq!(processes(&stage)?[..3], before[..]);
     let same = within("it knows what the others know", async || {
-        let (mine, theirs) = (stage.events_at(0).await.ok()?, stage.events_at(1).await.ok()?);
+        let mine = stage.events_at(0).await.ok()?;
+        let theirs = stage.events_at(1).await.ok()?;
         (mine == theirs).then_some(())
     });
     same.await?;

@@ -32,7 +32,8 @@ async fn four_of_five_listed_hosts_form_and_serve_and_the_fifth_joins_when_it_st
     for number in [0, 4] {
         stage.fleet.start(number)?;
     }
-    let (asked, missing) = (stage.fleet.agents[4].address, stage.fleet.agents[2].address);
+    let asked = stage.fleet.agents[4].address;
+    let missing = stage.fleet.agents[2].address;
     let told = [
         format!("h3 at {missing} refuses the connection: its agent is not running, or listens elsewhere"),
         "2 of 5 listed hosts answer: h1, h5".to_owned(),

@@ -233,7 +233,8 @@ async fn all_hosts_are_replaced_one_by_one_while_rollouts_go_on() -> Result<()> 
     let history: Vec<u64> = stage.history_at(9).await?.iter().rev().map(|rollout| rollout.id).collect();
     assert_eq!(history, rollouts, "every rollout is remembered, in order");
     let same = within("all tell the same story", async || {
-        let (events, others) = (stage.events_at(9).await.ok()?, stage.events_at(5).await.ok()?);
+        let events = stage.events_at(9).await.ok()?;
+        let others = stage.events_at(5).await.ok()?;
         (events == others).then_some(events)
     });
     let events = same.await?;

@@ -204,6 +204,6 @@ async fn what_the_last_voter_knows_is_passed_on_though_another_one_is_frozen() -
         parts.message().await.ok()??.item
     });
     let Item::About(about) = about.await? else { bail!("it does not say what it is") };
-    assert!(about.stale && 0 < about.revision && about.taken_by == format!("h{}", last + 1), "{about:#?}");
+    assert!(about.stale && about.revision > 0 && about.taken_by == format!("h{}", last + 1), "{about:#?}");
     Ok(())
 }

@@ -107,7 +107,8 @@ async fn an_invalid_manifest_is_refused_by_path_and_by_upload() -> Result<()> {
     for (sources, option) in [("", "--no-upload"), ("sources = ['upload']\n", "--wait")] {
         let stage = started(Stage::set_with(1, sources).await?).await?;
         let source = release(&stage, 2, 3)?;
-        let (push, manifest) = (format!("push {source} {option}"), format!("{source}/deployinator.toml"));
+        let push = format!("push {source} {option}");
+        let manifest = format!("{source}/deployinator.toml");
         refused(&stage, &push, "schema.tolerates (3) is above schema.generation (2)").await?;
         fs::write(&manifest, "[schema\n")?;
         refused(&stage, &push, "deployinator.toml: line 1 is not valid TOML").await?;
@@ -143,7 +144,8 @@ async fn a_silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
     says(&stage, "status", "DEGRADED, 2 of 3").await?;
     done(&stage, &[0], "hosts exclude h3 --reason silent --yes").await?;
 
-    let (new, pid) = (with_contract(release(&stage, 2, 1)?)?, service_pid(&stage.fleet.agents[0])?);
+    let new = with_contract(release(&stage, 2, 1)?)?;
+    let pid = service_pid(&stage.fleet.agents[0])?;
     done(&stage, &[0], &format!("push {new} --downtime")).await?;
     held(&mut stage, "old_release_runs").await?;
     done(&stage, &[0], "abort").await?;
@@ -206,7 +208,8 @@ async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()
     stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
-    let (source, plain) = (release(&stage, 1, 0)?, stage.release(&Recipe::good("plain"))?);
+    let source = release(&stage, 1, 0)?;
+    let plain = stage.release(&Recipe::good("plain"))?;
     for arguments in [source.clone(), format!("{plain} --downtime"), format!("{plain} --service worker")] {
         for agent in [1, 0] {
             ends_with(&stage, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade")).await?;
@@ -226,7 +229,8 @@ async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()
 #[ignore = "slow"]
 async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
     let stage = started(Stage::headless(1, WORKER)?).await?;
-    let (old, new) = (release(&stage, 1, 0)?, release(&stage, 2, 2)?);
+    let old = release(&stage, 1, 0)?;
+    let new = release(&stage, 2, 2)?;
     done(&stage, &[0], &format!("push {old} {BOTH}")).await?;
     set_policy(&stage, "web", "downtime = true").await?;
     set_policy(&stage, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
@@ -243,7 +247,8 @@ async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
 async fn separate_pushes_share_migration_and_floor_by_schema_of() -> Result<()> {
     let mut stage = started(Stage::headless(1, WORKER)?).await?;
     set_policy(&stage, "worker", "schema_of = 'web'").await?;
-    let (old, new) = (release(&stage, 1, 0)?, with_contract(release(&stage, 2, 1)?)?);
+    let old = release(&stage, 1, 0)?;
+    let new = with_contract(release(&stage, 2, 1)?)?;
     tokio::try_join!(push(&stage, &old, "web"), push(&stage, &old, "worker"))?;
     push(&stage, &new, "web").await?;
     done(&stage, &[0], "contract web").await?;
@@ -279,7 +284,8 @@ async fn a_joint_push_rolls_both_back_when_the_second_service_fails() -> Result<
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_joint_push_of_an_archive_migrates_once() -> Result<()> {
-    let (stage, files) = (started(Stage::headless(1, WORKER)?).await?, tests::Files::start().await?);
+    let stage = started(Stage::headless(1, WORKER)?).await?;
+    let files = tests::Files::start().await?;
     set_policy(&stage, "worker", "").await?;
     for (generation, is_uploaded) in [(1, true), (2, false)] {
         let pack = format!("pack {} -o {}", release(&stage, generation, 0)?, stage.dir().display());

@@ -53,7 +53,8 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
     let (mut stage, _) = Stage::serving(3).await?;
     let rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
     let agent = stage.fleet.agents[0].address;
-    let (mut watches, mut events) = (Vec::new(), Vec::new());
+    let mut watches = Vec::new();
+    let mut events = Vec::new();
     for _ in 0..30 {
         let mut client = client(agent).await?;
         watches.push(client.watch(of(rollout.push.rollout)).await?.into_inner());
@@ -85,7 +86,8 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
 
 /// Each is too large in one field.
 fn too_large() -> Vec<v1::PushRequest> {
-    let (service, source) = (SERVICE.to_owned(), "/somewhere".to_owned());
+    let service = SERVICE.to_owned();
+    let source = "/somewhere".to_owned();
     let long = "x".repeat(5 << 20);
     let fine = v1::PushRequest { service, source, policy: None, by: by("a test"), ..Default::default() };
     let named = |name: &str, reason: &str| {
@@ -202,7 +204,8 @@ async fn a_thousand_watchers_of_one_agent_all_see_the_end_and_hold_up_nobody() -
 
 /// Opens so many streams of events on a connection of their own.
 async fn follow(agent: SocketAddr, after: Option<v1::Cursor>, count: usize) -> Result<Vec<Events>> {
-    let (client, mut streams) = (client(agent).await?, Vec::new());
+    let client = client(agent).await?;
+    let mut streams = Vec::new();
     for _ in 0..count {
         let request = v1::EventsRequest { service: None, after, follow: true, with_system: true };
         let stream = timeout(PATIENCE, client.clone().events(request)).await;
@@ -283,7 +286,7 @@ async fn connections_without_number_leave_an_agent_the_files_that_it_needs() -> 
     let full = || {
         let pid = stage.fleet.pid(0).ok()?.as_raw_nonzero();
         let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
-        (64 < open).then_some(open)
+        (open > 64).then_some(open)
     };
     let open = within("the agent has as many connections as it takes", async || full()).await?;
     ensure!(open < 300, "{open} of 320 files are open");
@@ -307,7 +310,8 @@ async fn push_on(
     times: usize,
 ) -> Result<Vec<Answered>> {
     let client = client(agent).await?;
-    let (mut answers, began) = (JoinSet::new(), Instant::now());
+    let mut answers = JoinSet::new();
+    let began = Instant::now();
     for turn in 0..times {
         sleep_until(began + every * u32::try_from(turn)?).await;
         let which = (turn / 40) % sources.len();

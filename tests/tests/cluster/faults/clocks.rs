@@ -30,7 +30,8 @@ async fn hosts_whose_clocks_are_hours_apart_roll_like_any_others() -> Result<()>
 
     // What started is found again, by when it started.
     let agent = &stage.fleet.agents[0];
-    let (keeper, pid) = (keeper_of(agent)?, service_pid(agent)?);
+    let keeper = keeper_of(agent)?;
+    let pid = service_pid(agent)?;
     signal(keeper, Signal::KILL)?;
     within("another keeper has the service", async || keeper_of(agent).ok().filter(|now| *now != keeper))
         .await?;

@@ -83,7 +83,8 @@ async fn a_frozen_majority_is_named_and_goes_on_when_it_thaws() -> Result<()> {
         stage.fleet.signal(*number, Signal::STOP)?;
     }
     // Its grant covers the whole of its change.
-    let (ip, release) = (stage.fleet.agents[holder].address.ip(), rollout.release()?);
+    let ip = stage.fleet.agents[holder].address.ip();
+    let release = rollout.release()?;
     within("the holder has finished alone", async || answer(ip).await.ok().filter(|now| *now == release))
         .await?;
     let names: Vec<&str> = frozen.iter().map(|number| &*stage.fleet.agents[*number].host).collect();

@@ -122,7 +122,8 @@ async fn two_hundred_milliseconds_on_every_way_slow_a_rollout_and_break_nothing(
 async fn voters_that_are_far_apart_elect_a_leader_over_new_connections() -> Result<()> {
     let (mut stage, wires) = Stage::wired(3).await?;
     let leader = stage.leader().await?;
-    let (other, lost) = (stage.other_than(&[leader])?, stage.fleet.agents[leader].host.clone());
+    let other = stage.other_than(&[leader])?;
+    let lost = stage.fleet.agents[leader].host.clone();
     wires.delay(Duration::from_millis(200));
     stage.fleet.kill(leader)?;
     wires.tear();

@@ -112,7 +112,8 @@ async fn revive_all(stage: &mut Stage) -> Result<()> {
 /// Fills one host's disk, or makes some of it read-only, for a while.
 async fn spoil_a_disk(mut dice: Dice) -> Result<()> {
     let bad = dice.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
-    let (recipe, policy) = (release(&mut dice, bad), patient(&mut dice));
+    let recipe = release(&mut dice, bad);
+    let policy = patient(&mut dice);
     let (mut stage, mut disks) = Stage::with_disks(3).await?;
     let mut rollout = Disturbed::push(&mut stage, recipe, policy).await?;
     rollout.migration_unseen = true;
@@ -166,7 +167,8 @@ async fn links_that_come_and_go_change_nothing_about_the_end_of_a_rollout() -> R
     let name = "links_that_come_and_go_change_nothing_about_the_end_of_a_rollout";
     seeded(name, 1..=1, |mut dice| async move {
         let bad = dice.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
-        let (recipe, policy) = (release(&mut dice, bad), patient(&mut dice));
+        let recipe = release(&mut dice, bad);
+        let policy = patient(&mut dice);
         let (mut stage, wires) = Stage::wired(3).await?;
         let rollout = Disturbed::push(&mut stage, recipe, policy).await?;
         flap(dice, &wires).await;

@@ -34,7 +34,8 @@ impl Job {
         let action = fs::read_to_string(Path::new(ROOT).join("action.yml"))?;
         let script = action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("a step")?;
         let dir = tempfile::tempdir()?;
-        let (summary, outputs) = (dir.path().join("summary"), dir.path().join("outputs"));
+        let summary = dir.path().join("summary");
+        let outputs = dir.path().join("outputs");
         let mut step = tokio::process::Command::new("bash");
         step.args(["-ec", script]).current_dir(&dir).kill_on_drop(true);
         step.env_clear().env("PATH", env::var("PATH")?).envs(self.environment.clone());
@@ -63,12 +64,14 @@ async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Resul
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     stage.serve(&Recipe::good("release-1")).await?;
-    let (files, cli) = (Files::start().await?, stage.fleet.cli());
+    let files = Files::start().await?;
+    let cli = stage.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
 
     // A wrapper is downloaded: the program of a debug build would take seconds to pack.
-    let (program, tarball) = (stage.dir().join("deployinator"), stage.dir().join("package.tar.gz"));
+    let program = stage.dir().join("deployinator");
+    let tarball = stage.dir().join("package.tar.gz");
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&tarball).args(["--transform=s,^,deployinator-1/bin/,", "deployinator"]);
@@ -135,7 +138,8 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
     }
     let forgotten = tokio::spawn(known.output());
 
-    let (files, program) = (Files::start().await?, stage.dir().join("deployinator"));
+    let files = Files::start().await?;
+    let program = stage.dir().join("deployinator");
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", stage.fleet.cli().get_program().display()))?;
     Job { environment: variables(), ..Job::default() }
         .fetching(&files, &program)?
@@ -158,10 +162,12 @@ async fn the_action_passes_services_and_downtime_to_the_cli() -> Result<()> {
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    let (files, cli) = (Files::start().await?, stage.fleet.cli());
+    let files = Files::start().await?;
+    let cli = stage.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
-    let (program, policy) = (stage.dir().join("deployinator"), stage.dir().join("policy.toml"));
+    let program = stage.dir().join("deployinator");
+    let policy = stage.dir().join("policy.toml");
     fs::write(&program, format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
     fs::write(&policy, "soak = '200ms'")?;
     for service in ["web", "worker"] {
@@ -194,7 +200,8 @@ async fn the_action_uses_the_cli_on_the_path_and_passes_the_release_options() ->
             .with("agents", "ec2:shop")
             .with("release", "./result")
     };
-    let (program, key) = (dir.path().join("deployinator"), dir.path().join("key"));
+    let program = dir.path().join("deployinator");
+    let key = dir.path().join("key");
     fs::write(&program, "#!/bin/sh\necho \"$DEPLOYINATOR_AGENTS $*\"\n[ $1 = whoami ]\n")?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     fs::write(&key, "")?;

@@ -21,7 +21,8 @@ struct Site {
 
 impl Site {
     async fn start(has_tls: bool) -> Result<Self> {
-        let (dir, certificate) = (tempfile::tempdir()?, Certificate::new()?);
+        let dir = tempfile::tempdir()?;
+        let certificate = Certificate::new()?;
         fs::write(dir.path().join("ca.pem"), certificate.pem())?;
         let files = if has_tls { Files::start_tls(&certificate).await? } else { Files::start().await? };
         Ok(Self { dir, files })
@@ -33,7 +34,8 @@ impl Site {
 
     /// Publishes a tarball in the layout of `cargo xtask package`, and returns its checksum. Its CLI runs `body`.
     fn publish(&self, architecture: &str, body: &str) -> Result<String> {
-        let (dir, name) = (self.dir.path(), format!("deployinator-9.0.0-{architecture}.tar.gz"));
+        let dir = self.dir.path();
+        let name = format!("deployinator-9.0.0-{architecture}.tar.gz");
         let program = dir.join("deployinator-9.0.0/bin/deployinator");
         fs::create_dir_all(dir.join("deployinator-9.0.0/bin"))?;
         fs::write(&program, format!("#!/bin/sh\n{body}\n"))?;
@@ -47,7 +49,8 @@ impl Site {
 
     /// Makes the script see Apple silicon, and tools that refuse GNU's options or print as BSD's do.
     fn pretend_macos(&self) -> Result<()> {
-        let (tools, path) = (self.dir.path().join("tools"), env::var("PATH")?);
+        let tools = self.dir.path().join("tools");
+        let path = env::var("PATH")?;
         fs::create_dir(&tools)?;
         for (name, body) in [
             ("uname", r#"if [ "$1" = -s ]; then echo Darwin; else echo arm64; fi"#),

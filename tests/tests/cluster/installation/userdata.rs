@@ -104,7 +104,8 @@ fn done(command: &mut Command) -> Result<Output> {
 
 /// A package with one program, and its SHA-256.
 fn package(dir: &Path, program: &str) -> Result<(PathBuf, String)> {
-    let (bin, file) = (dir.join("made/bin"), dir.join("package.tar.gz"));
+    let bin = dir.join("made/bin");
+    let file = dir.join("package.tar.gz");
     fs::create_dir_all(&bin)?;
     fs::write(bin.join("deployinatord"), program)?;
     let mut tar = Command::new("tar");
@@ -121,7 +122,8 @@ fn script(url: &str, sum: &str) -> Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn a_package_from_a_web_server_is_installed_once_though_its_first_download_breaks_off() -> Result<()> {
-    let (host, files) = (Host::new(None).await?, Files::start().await?);
+    let host = Host::new(None).await?;
+    let files = Files::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let script = script(&files.put(&file)?, &sum)?;
     files.break_off(1);
@@ -185,7 +187,8 @@ async fn a_key_in_s3_may_have_characters_that_need_escaping() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
-    let (host, files) = (Host::new(None).await?, Files::start().await?);
+    let host = Host::new(None).await?;
+    let files = Files::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let each_boot = host.path("var/lib/cloud/scripts/per-boot");
     fs::create_dir_all(&each_boot)?;
@@ -249,7 +252,8 @@ async fn what_can_never_work_is_refused_at_once() -> Result<()> {
 #[ignore = "needs curl"]
 async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<()> {
     let host = Host::new(Some("host")).await?;
-    let (profiles, system) = (host.path("nix/var/nix/profiles"), host.path("built"));
+    let profiles = host.path("nix/var/nix/profiles");
+    let system = host.path("built");
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
@@ -289,7 +293,8 @@ async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<(
 #[ignore = "needs curl"]
 async fn a_system_that_takes_a_boot_is_booted_once() -> Result<()> {
     let host = Host::new(Some("host")).await?;
-    let (profiles, system) = (host.path("nix/var/nix/profiles"), host.path("built"));
+    let profiles = host.path("nix/var/nix/profiles");
+    let system = host.path("built");
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
@@ -322,7 +327,8 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
             ("change", "srv/the state", "[agent]\nstate_dir = '/srv/the state'\n"),
         ] {
             let host = Host::new(Some("host")).await?;
-            let (etc, system) = (host.path("etc/deployinator"), host.path(state).join("system"));
+            let etc = host.path("etc/deployinator");
+            let system = host.path(state).join("system");
             fs::create_dir_all(&etc)?;
             fs::create_dir_all(&system)?;
             fs::write(etc.join("10-image.toml"), setting)?;

@@ -56,7 +56,8 @@ fn ticks(seen: &[Value]) -> Result<BTreeMap<(String, u64), Vec<u64>>> {
     let mut ticks: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     for item in seen.iter().filter(|item| is_line(item)) {
         let Some(tick) = tick(item) else { continue };
-        let (host, attempt) = (item["host"].as_str(), item["attempt"].as_u64());
+        let host = item["host"].as_str();
+        let attempt = item["attempt"].as_u64();
         let of = (host.context("a host")?.to_owned(), attempt.context("an attempt")?);
         let before = ticks.entry(of.clone()).or_default();
         ensure!(before.last().is_none_or(|last| last + 1 == tick), "{of:?}: {tick} after {before:?}");
@@ -312,7 +313,7 @@ async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines
     let told = timeout(PATIENCE, async {
         while let Some(answer) = slow.message().await? {
             if let Some(v1::logs_response::Item::Gap(gap)) = answer.item
-                && gap.lost_bytes.is_some_and(|lost| 1 << 20 < lost)
+                && gap.lost_bytes.is_some_and(|lost| lost > 1 << 20)
             {
                 return Ok(());
             }

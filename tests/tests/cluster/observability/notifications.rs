@@ -71,7 +71,8 @@ fn break_service(stage: &Stage) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
 async fn a_receiver_that_was_down_while_leaders_were_killed_gets_every_message() -> Result<()> {
-    let (mut late, live) = (Receiver::down()?, Receiver::up(ACCEPT)?);
+    let mut late = Receiver::down()?;
+    let live = Receiver::up(ACCEPT)?;
     let mut stage = formed(3, &(late.webhook("late") + &live.webhook("live"))).await?;
     let first = format!("[ ! -e '{}' ] || exit 3", stage.dir().join("broken").display());
     stage.serve(&Recipe { first, ..Recipe::good("release-1") }).await?;
@@ -150,7 +151,7 @@ async fn receivers_that_hang_throttle_or_reject_delay_nothing_else() -> Result<(
     busy.gets("of web: completed").await?;
     let requests = busy.all();
     assert_eq!((requests.len(), busy.distinct().len()), (3, 2), "a joint push is one message");
-    assert!(Duration::from_secs(3) <= requests[1].at - requests[0].at, "Retry-After is honoured");
+    assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After is honoured");
     assert!(requests[0].text.contains("&lt;!channel&gt;") && !requests[0].text.contains('<'));
 
     strict.gets("of web: completed").await?;
@@ -163,7 +164,8 @@ async fn receivers_that_hang_throttle_or_reject_delay_nothing_else() -> Result<(
 #[ignore = "slow"]
 async fn a_target_starts_when_it_is_added_and_lasts_while_any_host_has_it() -> Result<()> {
     let receiver = Receiver::up(ACCEPT)?;
-    let (table, absent) = (receiver.webhook("team") + "events = ['ended']\n", "# no receiver\n");
+    let table = receiver.webhook("team") + "events = ['ended']\n";
+    let absent = "# no receiver\n";
     let mut stage = formed(3, absent).await?;
     stage.serve(&Recipe::good("release-1")).await?;
     let reload = |stage: &Stage, number, from: &str, to: &str| {
@@ -192,7 +194,8 @@ async fn a_target_starts_when_it_is_added_and_lasts_while_any_host_has_it() -> R
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_restored_cluster_delivers_the_backups_messages_with_their_ids() -> Result<()> {
-    let (mut late, live) = (Receiver::down()?, Receiver::up(ACCEPT)?);
+    let mut late = Receiver::down()?;
+    let live = Receiver::up(ACCEPT)?;
     let mut stage = formed(1, &(late.webhook("late") + &live.webhook("live"))).await?;
     stage.serve(&Recipe::good("release-1")).await?;
     let original = live.gets("completed").await?;
@@ -201,7 +204,8 @@ async fn a_restored_cluster_delivers_the_backups_messages_with_their_ids() -> Re
     late.start(ACCEPT)?;
     stage.fleet.start(0)?;
     stage.fleet.formed().await?;
-    let (empty, file) = (show(&stage, 0).await?.cluster, stage.dir().join("fleet.backup"));
+    let empty = show(&stage, 0).await?.cluster;
+    let file = stage.dir().join("fleet.backup");
     done(&stage, &[0], &format!("cluster recover --from {} --lost h1 --reason fire --yes", file.display()))
         .await?;
     goes_over(&stage, 0, &empty).await?;
@@ -261,7 +265,8 @@ async fn a_test_message_and_check_find_mistakes_without_revealing_the_files() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_gate_asks_for_its_approval_and_the_result_names_the_alarm() -> Result<()> {
-    let (receiver, alarm) = (Receiver::up(ACCEPT)?, Web::start().await?);
+    let receiver = Receiver::up(ACCEPT)?;
+    let alarm = Web::start().await?;
     let url = alarm.url();
     alarm.say("ok");
     let stage =
@@ -273,8 +278,8 @@ async fn each_gate_asks_for_its_approval_and_the_result_names_the_alarm() -> Res
     stage.set_policy(&(gate("start") + &gate("done") + &errors)).await?;
     let push = stage.push_at(0, &stage.release(&Recipe::good("release-2"))?, None).await??;
 
-    let (message, approve) =
-        (receiver.gets("at-start has 0 of 1").await?, format!("approve r{}", push.rollout));
+    let message = receiver.gets("at-start has 0 of 1").await?;
+    let approve = format!("approve r{}", push.rollout);
     assert!(message.text.contains("web needs an approval") && message.text.contains(&approve), "{message:?}");
     assert!(message.text.contains("push of dir-"), "{message:?}");
     done(&stage, &[0], &approve).await?;

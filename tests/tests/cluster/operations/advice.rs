@@ -106,7 +106,8 @@ async fn a_release_that_starts_slowly_gets_its_time_as_its_failure_says() -> Res
         fs::write(&path, format!("soak = \"200ms\"\n[deadlines]\nhealthy = \"{healthy}\"\n"))?;
         anyhow::Ok(path.display().to_string())
     };
-    let (short, long) = (write("short.toml", "1s")?, write("long.toml", "30s")?);
+    let short = write("short.toml", "1s")?;
+    let long = write("long.toml", "30s")?;
     let slow = stage.release(&Recipe { start_ms: 3000, ..Recipe::good("release-2") })?;
     let ran = run(&stage, &format!("push {slow} web --policy {short} --wait")).await?;
     assert_eq!(ran.code, 1, "{ran:#?}");

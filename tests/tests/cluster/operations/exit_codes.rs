@@ -124,7 +124,8 @@ async fn a_roll_back_that_fails_ends_with_its_own_code_and_the_host_keeps_its_sl
     let status = stage.fleet.status().await;
     // Also when the test fails: nobody else would take it away.
     fs::remove_file(&flag)?;
-    let (ran, status) = (ran?, status?);
+    let ran = ran?;
+    let status = status?;
     assert_eq!(ran.code, 2, "{ran:#?}");
     let web = web(&status).context("the service")?;
     let holders = &web.slots.as_ref().context("slots")?.holders;

@@ -130,7 +130,8 @@ async fn an_excluded_host_takes_no_part_and_joins_when_it_is_included() -> Resul
     let push = stage.push(&source, policy()).await?;
     let ended = stage.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
-    let (old, new) = (first.release.context("a release")?.id, push.release.context("a release")?.id);
+    let old = first.release.context("a release")?.id;
+    let new = push.release.context("a release")?.id;
     assert_eq!(stage.answers().await?, [new.clone(), new.clone(), old]);
     assert_eq!(stage.pids().await?["h3"], before["h3"]);
     client.include_host(ask("")).await?;

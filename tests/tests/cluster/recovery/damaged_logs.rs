@@ -44,7 +44,8 @@ async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_wh
     let leader = stage.leader().await?;
     let number = stage.other_than(&[leader])?;
     let agent = &stage.fleet.agents[number];
-    let (name, state) = (agent.host.clone(), agent.state.clone());
+    let name = agent.host.clone();
+    let state = agent.state.clone();
     let processes = (keeper_of(agent)?, service_pid(agent)?);
     let file = state.join("raft").join("raft.redb");
     stage.fleet.stop(number).await?;

@@ -153,7 +153,8 @@ pub(crate) fn names(stage: &Stage, numbers: impl IntoIterator<Item = usize>) -> 
 async fn hosts_that_only_followed_bring_the_cluster_back_from_a_backup_and_do_so_again() -> Result<()> {
     let (mut stage, first) = Stage::serving(7).await?;
     let (lost, left) = five_vote(&stage, 0).await?;
-    let (one, other) = (left[0], left[1]);
+    let one = left[0];
+    let other = left[1];
     let old = show(&stage, one).await?.cluster;
     let pids = [service_pid(&stage.fleet.agents[one])?, service_pid(&stage.fleet.agents[other])?];
     let file = stage.dir().join("fleet.backup").display().to_string();
@@ -220,7 +221,8 @@ async fn a_cluster_that_was_rebuilt_and_lost_as_well_is_rebuilt_from_the_backup_
     let shown = show(&stage, 0).await?;
     let [voter] = &shown.voters[..] else { anyhow::bail!("one of two votes: {shown:?}") };
     let one = (0..2).find(|number| stage.fleet.agents[*number].host == voter.host).context("the voter")?;
-    let (other, old) = (1 - one, shown.cluster.clone());
+    let other = 1 - one;
+    let old = shown.cluster.clone();
     let [one_name, other_name] = [one, other].map(|number| stage.fleet.agents[number].host.clone());
     let file = stage.dir().join("fleet.backup").display().to_string();
     done(&stage, &[one], &format!("cluster backup --to {file}")).await?;

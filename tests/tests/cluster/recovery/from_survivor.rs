@@ -77,7 +77,8 @@ async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that
         assert_eq!(service_pid(&stage.fleet.agents[number])?, pids[name], "{name} serves on");
     }
     // Who still speaks for the old cluster is refused, and told of the new one.
-    let (who, address) = (stage.fleet.credentials_of(left[1])?, stage.fleet.agents[left[0]].address);
+    let who = stage.fleet.credentials_of(left[1])?;
+    let address = stage.fleet.agents[left[0]].address;
     let command = v1::ProposeRequest {
         version: 1,
         cluster: old.clone(),
@@ -121,7 +122,8 @@ async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that
     assert_eq!(stage.migrations_of("release-2"), 1, "counted by the migration itself");
     // Whoever follows hears of the last ones a little later.
     within("all tell the same story", async || {
-        let (one, other) = (stage.events_at(back).await.ok()?, stage.events_at(left[0]).await.ok()?);
+        let one = stage.events_at(back).await.ok()?;
+        let other = stage.events_at(left[0]).await.ok()?;
         (one == other).then_some(())
     })
     .await?;

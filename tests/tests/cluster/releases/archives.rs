@@ -66,7 +66,8 @@ async fn what_is_not_there_or_another_archive_is_rejected_with_the_way_out() -> 
 async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_that() -> Result<()> {
     let mut stage = Stage::set(3).await?;
     // Without an older agent, the host would get the release from the others.
-    let (asked, late) = (0, 2);
+    let asked = 0;
+    let late = 2;
     stage.fleet.agents[late].program = Some(Released::SECOND.agent()?);
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
@@ -135,9 +136,11 @@ async fn the_release_of_the_terraform_example_is_packed_and_answers() -> Result<
         tests::skipped("the example needs python3");
         return Ok(());
     }
-    let (mut stage, port) = (Stage::headless(1, "")?, free_port()?);
+    let mut stage = Stage::headless(1, "")?;
+    let port = free_port()?;
     let agent = &stage.fleet.agents[0];
-    let (ip, text) = (agent.address.ip(), fs::read_to_string(&agent.config)?);
+    let ip = agent.address.ip();
+    let text = fs::read_to_string(&agent.config)?;
     ensure!(text.contains(PROBE), "the service has another probe: {text}");
     // It listens at all addresses, and other fleets have the usual port at theirs.
     let text = text.replace(&format!("port = {SERVICE_PORT}\n"), &format!("port = {port}\n"));

@@ -25,7 +25,8 @@ fn trusts(stage: &mut Stage, trusted: &NamedTempFile) {
 #[ignore = "slow"]
 async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_the_host_trusts() -> Result<()>
 {
-    let (known, untrusted) = (Certificate::new()?, Certificate::new()?);
+    let known = Certificate::new()?;
+    let untrusted = Certificate::new()?;
     let trusted = trusted(&known)?;
     let pointer = Web::start_tls(&untrusted).await?;
     let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", pointer.url());
@@ -59,7 +60,8 @@ async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_
 #[ignore = "slow"]
 async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_its_certificate_is_trusted()
 -> Result<()> {
-    let (known, untrusted) = (Certificate::new()?, Certificate::new()?);
+    let known = Certificate::new()?;
+    let untrusted = Certificate::new()?;
     let trusted = trusted(&known)?;
     let mut stage = Stage::set_with(2, "").await?;
     trusts(&mut stage, &trusted);

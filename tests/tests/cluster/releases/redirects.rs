@@ -12,11 +12,14 @@ use tokio::{
 /// Redirects `/private/NAME` to `/public/NAME`, and that to the file in `files`. Returns its URL and its requests.
 async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (url, requests) = (format!("http://{}", listener.local_addr()?), Arc::new(Mutex::new(Vec::new())));
-    let (target, seen) = (files.url(), requests.clone());
+    let url = format!("http://{}", listener.local_addr()?);
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let target = files.url();
+    let seen = requests.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (mut stream, mut request) = (BufReader::new(stream), String::new());
+            let mut stream = BufReader::new(stream);
+            let mut request = String::new();
             while stream.read_line(&mut request).await.is_ok_and(|read| "\r\n".len() < read) {}
             let path = request.split(' ').nth(1).unwrap_or_default();
             let location = match path.strip_prefix("/private/") {

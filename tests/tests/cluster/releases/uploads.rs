@@ -60,7 +60,7 @@ async fn an_accepted_upload_is_on_three_hosts_and_the_next_one_sends_only_its_ch
         .await?;
     ends_with(&stage, &[], 0, &format!("push {root}"), (0, "uploaded 4 of 4 files to h1 (3.0 MB)")).await?;
     let first = last_pushed(&stage, 0).await?;
-    assert!(3 <= (0..4).filter(|host| has(&stage, *host, &first.id)).count());
+    assert!((0..4).filter(|host| has(&stage, *host, &first.id)).count() >= 3);
     stage.all_on(&first.id).await?;
     assert_eq!(stage.migrations_of("release-1"), 1);
 
@@ -80,7 +80,8 @@ async fn an_accepted_upload_is_on_three_hosts_and_the_next_one_sends_only_its_ch
 async fn local_archives_and_executables_are_uploaded_but_not_a_directory_that_the_hosts_have() -> Result<()> {
     let stage = started(Stage::set(2).await?).await?;
     let (root, zst) = packed(&stage, "release-1").await?;
-    let (root, gz) = (root.display().to_string(), stage.dir().join("release.tar.gz"));
+    let root = root.display().to_string();
+    let gz = stage.dir().join("release.tar.gz");
     let said = done(&stage, &[0], &format!("push {root} --wait")).await?;
     let first = last_pushed(&stage, 0).await?;
     assert!(!said.contains("uploaded") && first.source == root && received(&stage, 1)?.is_empty(), "{said}");
@@ -163,7 +164,8 @@ async fn a_fleet_with_an_older_agent_takes_directories_as_before_and_no_upload()
         done(&stage, &[at], &format!("push {root} --wait")).await?;
     }
     assert_eq!(last_pushed(&stage, 0).await?.source, root);
-    let (files, (_, archive)) = (tests::Files::start().await?, packed(&stage, "release-2").await?);
+    let files = tests::Files::start().await?;
+    let (_, archive) = packed(&stage, "release-2").await?;
     let push = stage.push(&files.put(Path::new(&archive))?, policy()).await?;
     assert_eq!((stage.watch(&push).ended().await?.exit_code, files.answered()), (0, 2));
     Ok(())

@@ -30,7 +30,7 @@ async fn a_good_release_rolls_under_load_without_a_failed_request() -> Result<()
     let starts = watch.events.iter().filter(|event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == v1::HostPhase::Starting));
     assert_eq!(starts.count(), 3, "each host starts once:{}", watch.seen());
     let counters = stage.balancer.as_ref().context("a balancer")?.counters("web");
-    assert!(2 <= counters.in_service_min, "{counters:?}");
+    assert!(counters.in_service_min >= 2, "{counters:?}");
     Ok(())
 }
 
@@ -213,7 +213,8 @@ async fn two_of_five_change_at_once_and_never_more_are_out() -> Result<()> {
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert_eq!(counters.in_service_min, 3, "two at a time, and never three: {counters:?}");
-    let (mut held, mut most) = (0, 0);
+    let mut held = 0;
+    let mut most = 0;
     for event in &watch.events {
         match event.kind.as_str() {
             "granted" => held += 1,

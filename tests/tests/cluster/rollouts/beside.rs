@@ -73,7 +73,7 @@ async fn one_host_answers_every_request_through_good_and_bad_releases() -> Resul
     assert_eq!(ports_in_service(&stage), [SERVICE_PORT, SERVICE_PORT + 1]);
     within("only r4 runs", async || (service_pids(&stage.fleet.agents[0]).len() == 2).then_some(())).await?;
     let totals = load.stop().await;
-    assert!(0 < totals.requests && totals.failed == 0, "{totals:?}");
+    assert!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
     assert_eq!(["r2", "r3", "r4"].map(|name| stage.migrations_of(name)), [1; 3]);
 
     let logs = done(&stage, &[0], "logs --service web").await?;
@@ -175,7 +175,8 @@ async fn a_service_that_cannot_run_twice_is_found_out_and_no_release_is_blamed()
         format!("exec 9<'{}'; flock -n 9 || {{ echo the lock is taken; exit 1; }}", lock.path().display());
     let recipe = |name| Recipe { first: first.clone(), ..Recipe::good(name) };
     let stage = serving(1, "", &recipe("r1")).await?;
-    let (load, second) = (stage.load()?, stage.release(&recipe("r2"))?);
+    let load = stage.load()?;
+    let second = stage.release(&recipe("r2"))?;
     for command in [RESTART.to_owned(), format!("push {second} --service web --wait")] {
         let said = ends_with(&stage, &[], 0, &command, (3, "unable to run twice")).await?;
         assert!(said.contains("the lock is taken"), "{said}");

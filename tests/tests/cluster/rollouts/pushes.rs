@@ -118,7 +118,9 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
         fs::create_dir_all(place.join(name).join("bin"))?;
         Ok(place.join(name).display().to_string())
     };
-    let (nothing, empty, plain) = (place.join("nothing").display().to_string(), dir("empty")?, dir("plain")?);
+    let nothing = place.join("nothing").display().to_string();
+    let empty = dir("empty")?;
+    let plain = dir("plain")?;
     fs::write(format!("{plain}/bin/serve"), "#!/bin/sh\n")?;
     let file = format!("{plain}/bin/serve");
     let cases = [
@@ -217,8 +219,9 @@ async fn a_watch_that_goes_on_at_another_agent_misses_and_repeats_nothing() -> R
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!(watch.gaps, 0);
-    assert!(0 < watch.resumed);
-    let (from, to) = (watch.events.first().context("events")?, watch.events.last().context("events")?);
+    assert!(watch.resumed > 0);
+    let from = watch.events.first().context("events")?;
+    let to = watch.events.last().context("events")?;
     let place = |event: &v1::Event| event.cursor.map(|cursor| (cursor.revision, cursor.index));
     let all = stage.events_at(stage.other_than(&[number])?).await?;
     let between: Vec<_> =

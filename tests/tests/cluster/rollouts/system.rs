@@ -57,7 +57,9 @@ async fn a_role_for_all_services_does_not_cover_the_system() -> Result<()> {
     stage.wait_at(called, "its roles differ", |status| status.other_roles.len() == 1).await?;
 
     let push = format!("system push {}", release(&stage)?);
-    let (bob, eve, ci) = (person(&stage, "bob")?, person(&stage, "eve")?, person(&stage, "ci")?);
+    let bob = person(&stage, "bob")?;
+    let eve = person(&stage, "eve")?;
+    let ci = person(&stage, "ci")?;
     ends_with(&stage, &ci, called, &format!("{push} --wait"), (3, "refuses this system")).await?;
     ends_with(&stage, &ci, called, "system reboot", (5, "halted")).await?;
     ends_with(&stage, &ci, called, "system reboot --witness", (5, "confirm each other")).await?;

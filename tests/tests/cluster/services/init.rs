@@ -51,7 +51,8 @@ async fn the_agent_is_restarted_and_orphans_are_reaped_while_the_service_runs() 
     let init = start(&mut stage).await?;
     stage.serve(&Recipe::good("one")).await?;
     let host = &stage.fleet.agents[0];
-    let (service, keeper) = (service_pid(host)?, keeper_of(host)?);
+    let service = service_pid(host)?;
+    let keeper = keeper_of(host)?;
     signal(init, Signal::HUP)?;
     logs(&stage, "the configuration was reloaded").await?;
 
@@ -78,7 +79,8 @@ async fn a_service_stops_gracefully_and_returns_with_the_container() -> Result<(
         let service = format!("stop_signal = 'SIGUSR1'\nkill_mode = '{mode}'\n");
         let Some(mut stage) = container(&service).await? else { return Ok(()) };
         let init = start(&mut stage).await?;
-        let (release, result) = (stage.release(&Recipe::good("one"))?, stage.dir().join("result"));
+        let release = stage.release(&Recipe::good("one"))?;
+        let result = stage.dir().join("result");
         let serve = format!("{release}/bin/serve");
         fs::rename(&serve, format!("{serve}.child"))?;
         let handler = format!("sleep 0.5; kill $!; wait $!; echo $? > \"{}\"; exit", result.display());

@@ -105,7 +105,8 @@ async fn a_restart_waits_if_the_changed_settings_could_not_start() -> Result<()>
 async fn a_pending_setting_that_differs_holds_a_push_until_the_file_is_corrected() -> Result<()> {
     let (mut stage, _) = Stage::serving(2).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
-    let (right, wrong) = (format!("port = {SERVICE_PORT}"), "port = 8150");
+    let right = format!("port = {SERVICE_PORT}");
+    let wrong = "port = 8150";
     daemon.replace(&right, wrong)?;
     says(&stage, "status", "at its next change: port").await?;
     let push = stage.push(&stage.release(&Recipe::good("release-2"))?, tests::policy()).await?;

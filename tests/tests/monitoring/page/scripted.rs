@@ -43,7 +43,9 @@ fn service(service: &str, hosts: u64) -> v1::ServiceStatus {
 
 /// A rollout to 1,000 hosts, of which one is unreachable.
 fn rolling(began_ms: u64) -> v1::ServiceStatus {
-    let (mut web, target, mut parts) = (service("web", 1_000), release("dir-d5a1045d"), Vec::new());
+    let mut web = service("web", 1_000);
+    let target = release("dir-d5a1045d");
+    let mut parts = Vec::new();
     for (number, host) in (0..).zip(&mut web.hosts) {
         host.set_part(PartState::Pending);
         if number < UPDATED {
@@ -61,7 +63,7 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
                 ..Default::default()
             });
         }
-        parts.push(v1::Part { host: name(number), wave: Some((AT_ONCE <= number).into()), state: host.part });
+        parts.push(v1::Part { host: name(number), wave: Some((number >= AT_ONCE).into()), state: host.part });
     }
     web.hosts[917].silent_ms = Some(42_000);
     let phase = Some(v1::RolloutPhase { word: v1::RolloutWord::Rolling.into(), ..Default::default() });
@@ -75,7 +77,8 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
 fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
     let mut steps = Vec::new();
     for number in 0..UPDATED + AT_ONCE {
-        let (start_ms, delay_ms) = (began_ms + number / AT_ONCE * TURN_MS, number * 7_919 % 15_000);
+        let start_ms = began_ms + number / AT_ONCE * TURN_MS;
+        let delay_ms = number * 7_919 % 15_000;
         steps.push((start_ms, number, HostPhase::Draining));
         let later = [(15_000, HostPhase::Probing), (25_000, HostPhase::Soaking), (45_000, HostPhase::Steady)];
         if number < UPDATED {

@@ -61,7 +61,8 @@ fn describe(panel: &Value, series: &Value) -> Option<String> {
 
 /// Waits until a tile shows exactly one series, with this description.
 async fn shows(prometheus: &Prometheus, title: &str, expected: &str) -> Result<()> {
-    let (panel, mut last) = (panel(title)?, Vec::new());
+    let panel = panel(title)?;
+    let mut last = Vec::new();
     let what = format!("{title} shows {expected}");
     let found = within(&what, async || {
         let series = prometheus.query(query(&panel)).await.ok()?;
@@ -75,7 +76,8 @@ async fn shows(prometheus: &Prometheus, title: &str, expected: &str) -> Result<(
 #[test]
 fn a_tile_without_data_is_neither_green_nor_blank() -> Result<()> {
     for tile in items(&dashboard()?["panels"]).filter(|it| it["type"] == "stat") {
-        let (title, defaults) = (&tile["title"], &tile["fieldConfig"]["defaults"]);
+        let title = &tile["title"];
+        let defaults = &tile["fieldConfig"]["defaults"];
         let null = items(&defaults["mappings"]).find(|it| it["options"]["match"] == "null");
         let result = &null.with_context(|| format!("{title} has no mapping for null"))?["options"]["result"];
         // A fleet need not have certificates.

@@ -37,7 +37,8 @@ async fn serving() -> Result<(Stage, Prometheus, Load)> {
         })
         .await?;
     }
-    let (load, prometheus) = (stage.load()?, Prometheus::of_service(&stage).await?);
+    let load = stage.load()?;
+    let prometheus = Prometheus::of_service(&stage).await?;
     prometheus.wait_for("count(rate(http_requests_total[5s]) > 0) == 3").await?;
     Ok((stage, prometheus, load))
 }
@@ -59,7 +60,8 @@ async fn shell(stage: &Stage, person: &str, script: &str, code: i32) -> Result<S
 
 /// Pushes a release that fails every request but passes its health check.
 async fn bad_release_is_rolled_back_after_its_canary(stage: &Stage) -> Result<()> {
-    let (before, load) = (stage.answers().await?, stage.load()?);
+    let before = stage.answers().await?;
+    let load = stage.load()?;
     stage.release(&Recipe { first: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
     let output = shell(stage, "ci", "deployinator push ./bad web --wait", 1).await?;
     assert!(output.contains("rolled back") && output.contains("alarm errors fired"), "{output}");

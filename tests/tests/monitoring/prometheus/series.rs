@@ -42,7 +42,8 @@ const FACTS: [&str; 18] = [
 /// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a broken channel and a receiver that is down.
 async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
     let mut stage = Stage::set(2).await?;
-    let (url, channel) = (stage.dir().join("url"), stage.dir().join("channel"));
+    let url = stage.dir().join("url");
+    let channel = stage.dir().join("channel");
     fs::write(&url, format!("http://{}:7199/private-token", stage.fleet.agents[0].address.ip()))?;
     fs::create_dir(&channel)?;
     let tables = format!(
@@ -90,7 +91,8 @@ async fn a_fleet_exports_the_documented_metrics_and_fills_every_panel() -> Resul
         prometheus.wait_for(&query).await?;
     }
 
-    let (mut exported, file) = (String::new(), stage.dir().join("metrics"));
+    let mut exported = String::new();
+    let file = stage.dir().join("metrics");
     for target in targets {
         let text = scrape(target).await?;
         fs::write(&file, &text)?;

@@ -35,7 +35,8 @@ fn a_builder_publishes_what_it_has_signed_and_then_names_it_in_the_channel() -> 
     assert_eq!(secrets["requiredBy"], json!(["github-runner-deployinator.service"]));
 
     // In place of AWS' command line: it keeps what it gets, or says a secret.
-    let (sent, run) = (nixery.path("sent"), nixery.path("run"));
+    let sent = nixery.path("sent");
+    let run = nixery.path("run");
     fs::create_dir_all(&run)?;
     let aws = format!(
         "[ $1 = ssm ] && echo \"secret of $5\" && exit\necho \"$@\" > {0}; cat >> {0}",

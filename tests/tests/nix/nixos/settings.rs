@@ -74,7 +74,8 @@ fn a_default_of_another_module_overrides_the_path_of_a_service() -> Result<()> {
 fn metrics_are_off_by_default_and_their_port_is_opened_separately() -> Result<()> {
     let bench = Bench::new()?;
     let module = |settings: &str, beside| host(&[LISTEN, STORE, WEB, settings].concat(), beside);
-    let (on, open) = ("metrics.listen = \"[::]:7101\";", "services.deployinator.openMetricsFirewall = true;");
+    let on = "metrics.listen = \"[::]:7101\";";
+    let open = "services.deployinator.openMetricsFirewall = true;";
     for (settings, beside, ports) in [
         ("", "", json!([])),
         (on, "services.deployinator.openFirewall = true;", json!([7100])),

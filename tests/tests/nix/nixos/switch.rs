@@ -156,10 +156,12 @@ fn a_first_boot_reboots_into_a_system_that_cannot_be_switched_to() -> Result<()>
 #[test]
 fn a_host_that_boots_into_the_image_again_switches_back_to_its_system() -> Result<()> {
     let host = Host::new()?;
-    let (system, image) = (host.system("", "")?, host.image("{ }")?);
+    let system = host.system("", "")?;
+    let image = host.image("{ }")?;
     symlink(&system, host.root.join("wanted"))?;
     host.boot(&image)?;
-    let (first, config) = (host.calls(), host.root.join("etc/deployinator/20-fleet.toml"));
+    let first = host.calls();
+    let config = host.root.join("etc/deployinator/20-fleet.toml");
     fs::write(&config, "# edited")?;
 
     assert!(host.boot(&system)?.ends_with("this host is set up already\n"));

@@ -72,8 +72,8 @@ fn the_default_logins_are_the_administrators_plain_keys() -> Result<()> {
         ann.openssh.authorizedKeys.keyFiles = [ (builtins.toFile "keys" "# ssh-rsa AAAAold\nssh-rsa AAAAann\n") ];
         git.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAgit" ];
     };"##;
-    let (wheel, no_root) =
-        ("users.users.ann.extraGroups = [ \"wheel\" ];", "settings.PermitRootLogin = \"no\";");
+    let wheel = "users.users.ann.extraGroups = [ \"wheel\" ];";
+    let no_root = "settings.PermitRootLogin = \"no\";";
     for (keys, sshd, more, logins, port) in [
         ("", "ports = [ 2222 ];", wheel, "ann root", 2222),
         ("", no_root, wheel, "ann", 22),

@@ -88,7 +88,8 @@ fn the_manifest_lists_the_obstacles_even_if_their_warnings_are_off() -> Result<(
 #[test]
 fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
     let bench = Bench::new()?;
-    let (amazon, sshd) = ("virtualisation.amazon-init.enable = true;", "services.openssh.enable = true;");
+    let amazon = "virtualisation.amazon-init.enable = true;";
+    let sshd = "services.openssh.enable = true;";
     for (beside, expected) in [
         (amazon, "virtualisation.amazon-init.enable = false"),
         (sshd, "settings.system.ssh"),

@@ -78,14 +78,16 @@ mod tests {
 
     #[test]
     fn thirty_parameters_take_under_two_seconds_and_two_hundred_under_a_minute() {
-        let (mut limiter, mut now) = (Limiter::new(PARAMETERS_PER_SECOND), Duration::ZERO);
+        let mut limiter = Limiter::new(PARAMETERS_PER_SECOND);
+        let mut now = Duration::ZERO;
         let times: Vec<u64> = (0..200).map(|_| read(&mut limiter, &mut now).as_secs()).collect();
         assert_eq!((times[24], times[29], times[199]), (0, 1, 58));
     }
 
     #[test]
     fn throttling_doubles_the_pause_and_success_halves_it() {
-        let (mut limiter, mut now) = (Limiter::new(1000), Duration::ZERO);
+        let mut limiter = Limiter::new(1000);
+        let mut now = Duration::ZERO;
         let mut pause = |limiter: &mut Limiter, jitter| {
             let began = now;
             limiter.throttled(now, jitter);
@@ -101,7 +103,8 @@ mod tests {
 
     #[test]
     fn no_burst_follows_a_pause() {
-        let (mut limiter, mut now) = (Limiter::new(4), Duration::ZERO);
+        let mut limiter = Limiter::new(4);
+        let mut now = Duration::ZERO;
         limiter.throttled(now, 1.0);
         let times: Vec<u128> = (0..3).map(|_| read(&mut limiter, &mut now).as_millis()).collect();
         assert_eq!(times, [500, 750, 1000]);

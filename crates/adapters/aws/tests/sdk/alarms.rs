@@ -17,7 +17,8 @@ fn assert_unknown(reading: &AlarmReading, cause: &str) {
 
 #[tokio::test]
 async fn metric_composite_and_log_alarms_have_three_states() {
-    let (stage, account) = (TestAccount::new().await, Settings::default().account);
+    let stage = TestAccount::new().await;
+    let account = Settings::default().account;
     for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all"), ("LogAlarm", "panics")] {
         let read_in = async |state: &str| {
             stage.control.put_object(kind, name, state.into()).await.expect("set the state");
@@ -33,7 +34,8 @@ async fn metric_composite_and_log_alarms_have_three_states() {
 
 #[tokio::test]
 async fn an_alarm_that_is_missing_or_cannot_be_read_is_unknown() {
-    let (stage, account) = (TestAccount::new().await, Settings::default().account);
+    let stage = TestAccount::new().await;
+    let account = Settings::default().account;
     stage.control.put_object("MetricAlarm", "p99", "OK".into()).await.expect("set the state");
     assert_unknown(&read(&stage, &account, "p98").await, "does not exist");
     assert_unknown(&read(&stage, "999999999999", "p99").await, "does not exist");

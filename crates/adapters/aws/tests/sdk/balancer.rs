@@ -42,7 +42,8 @@ impl World {
         let (group, front) = stage.group("web", &fast_options(kind)).await;
         let (balancer, one) = target_of(&stage.session(), &[&group], &ids[0], first.address);
         let two = Target { host: ids[1].parse().unwrap(), address: second.address };
-        let (services, targets) = ([first, second], [one, two]);
+        let services = [first, second];
+        let targets = [one, two];
         Self { stage, balancer, services, targets, front, request: Mutex::default() }
     }
 
@@ -241,7 +242,8 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
     balancer.health(&target).await.expect("standing");
     balancer.leave(&target).await.expect("leave");
     let tags = [("a".to_owned(), vec!["b".to_owned()])].into();
-    let (address, poll) = (aws::AddressKind::PrivateIpv4, Duration::from_secs(60));
+    let address = aws::AddressKind::PrivateIpv4;
+    let poll = Duration::from_secs(60);
     let fleet = aws::Fleet { tags, address, port: 1, poll };
     ports::Inventory::list(&session.inventory(fleet)).await.expect("list");
     stage.control.put_object("releases", "web", b"/a".to_vec()).await.expect("an object");
@@ -266,7 +268,9 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
 #[tokio::test]
 async fn only_unhealthy_targets_at_addresses_that_are_gone_are_swept() {
     let stage = TestAccount::new().await;
-    let (lives, dead, other) = (Service::new(0).await, Service::new(0).await, Service::new(0).await);
+    let lives = Service::new(0).await;
+    let dead = Service::new(0).await;
+    let other = Service::new(0).await;
     let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     for service in [&lives, &dead, &other] {
         stage.instance(service.ip()).await;

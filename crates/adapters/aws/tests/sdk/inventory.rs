@@ -30,7 +30,8 @@ async fn wait_for_list(inventory: &Ec2Inventory, what: &str, wanted: &[(&str, Li
 #[tokio::test]
 async fn the_fleet_is_who_has_its_tags() {
     let stage = TestAccount::new().await;
-    let (ip, other) = (unique_ip(), unique_ip());
+    let ip = unique_ip();
+    let other = unique_ip();
     let id = stage.instance(ip).await;
     let tags = [(TAG.0.to_owned(), "staging".to_owned())].into();
     let new = NewInstance { private_ipv4: Some(other), tags, ..NewInstance::default() };
@@ -40,7 +41,7 @@ async fn the_fleet_is_who_has_its_tags() {
     let [host] = &listed[..] else { panic!("{listed:?}") };
     assert_eq!((host.host.as_str(), host.address), (id.as_str(), (ip, 7100).into()));
     assert_eq!((host.zone.as_deref(), host.state), (Some("eu-central-1a"), ListedState::Present));
-    assert!(0 < host.launched);
+    assert!(host.launched > 0);
     let late = stage.instance(unique_ip()).await;
     let both = [(id.as_str(), ListedState::Present), (late.as_str(), ListedState::Present)];
     wait_for_list(&inventory, "a host that came later", &both).await;
@@ -58,15 +59,17 @@ async fn every_page_is_read() {
     }
     let listed = inventory(&stage, AddressKind::PrivateIpv4).list().await.expect("list");
     assert_eq!(listed.iter().map(|listed| listed.host.to_string()).collect::<BTreeSet<_>>(), ids);
-    assert!(2 <= stage.calls("ec2:DescribeInstances").await, "one answer has no room for all");
+    assert!(stage.calls("ec2:DescribeInstances").await >= 2, "one answer has no room for all");
 }
 
 #[tokio::test]
 async fn terminated_is_a_fact_that_outlives_ec2s_memory_and_stopped_is_none() {
     let stage = TestAccount::new().await;
-    let (gone, rests) = (stage.instance(unique_ip()).await, stage.instance(unique_ip()).await);
+    let gone = stage.instance(unique_ip()).await;
+    let rests = stage.instance(unique_ip()).await;
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
-    let (present, terminated) = (ListedState::Present, ListedState::Terminated);
+    let present = ListedState::Present;
+    let terminated = ListedState::Terminated;
     wait_for_list(&inventory, "both", &[(&gone, present), (&rests, present)]).await;
     stage.control.act(&rests, Act::Stop).await.unwrap();
     wait_for_list(&inventory, "the stopped one to be listed no more", &[(&gone, present)]).await;
@@ -80,7 +83,8 @@ async fn terminated_is_a_fact_that_outlives_ec2s_memory_and_stopped_is_none() {
 #[tokio::test]
 async fn tags_that_go_first_hide_no_termination() {
     let stage = TestAccount::new().await;
-    let (gone, untagged) = (stage.instance(unique_ip()).await, stage.instance(unique_ip()).await);
+    let gone = stage.instance(unique_ip()).await;
+    let untagged = stage.instance(unique_ip()).await;
     for id in [&gone, &untagged] {
         stage.control.set_tags(id, &[].into()).await.unwrap();
     }
@@ -122,7 +126,8 @@ async fn a_zone_that_is_out_of_order_hides_no_termination_in_another_one() {
     let dark = stage.instance_in(Some(&zones[0]), unique_ip()).await;
     let gone = stage.instance_in(Some(&zones[1]), unique_ip()).await;
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
-    let (present, terminated) = (ListedState::Present, ListedState::Terminated);
+    let present = ListedState::Present;
+    let terminated = ListedState::Terminated;
     wait_for_list(&inventory, "both", &[(&dark, present), (&gone, present)]).await;
     stage.control.disrupt(&[&zones[0]]).await.unwrap();
     stage.control.act(&gone, Act::Terminate).await.unwrap();
@@ -160,7 +165,8 @@ async fn whoever_asks_all_the_time_makes_few_calls() {
 async fn the_address_is_of_the_kind_that_was_asked_for() {
     let stage = TestAccount::new().await;
     let tags = || [(TAG.0.to_owned(), TAG.1.to_owned())].into();
-    let (public, ipv6) = ("203.0.113.7".parse().unwrap(), "fd00::7".parse().unwrap());
+    let public = "203.0.113.7".parse().unwrap();
+    let ipv6 = "fd00::7".parse().unwrap();
     let private_ipv4 = Some(unique_ip());
     let new = NewInstance { private_ipv4, public_ipv4: Some(public), tags: tags(), ..NewInstance::default() };
     stage.control.launch(&new).await.unwrap();

@@ -56,7 +56,9 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
     let sts = stage.session().sts();
     let text = serde_json::to_string(&good).expect("it travels");
     let mut rng = StdRng::seed_from_u64(SEED);
-    let (mut unreadable, mut senseless, mut untrue) = (0, 0, 0);
+    let mut unreadable = 0;
+    let mut senseless = 0;
+    let mut untrue = 0;
     for _ in 0..10_000 {
         let Ok(proof) = serde_json::from_slice::<Proof>(&mutated(&text, &mut rng)) else {
             unreadable += 1;
@@ -78,7 +80,7 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
         );
     }
     assert!(
-        [unreadable, senseless, untrue].iter().all(|count| 100 < *count),
+        [unreadable, senseless, untrue].iter().all(|count| *count > 100),
         "{unreadable} {senseless} {untrue}"
     );
 }
@@ -149,7 +151,8 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
     let good = answer(ARN, USER_ID);
     let original = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
     let mut rng = StdRng::seed_from_u64(SEED);
-    let (mut refused, mut read) = (0, 0);
+    let mut refused = 0;
+    let mut read = 0;
     for _ in 0..4_000 {
         let body = mutated(&good, &mut rng);
         let Ok(caller) = stub.verdict(&sts, &proof, "200 OK", &body).await else {
@@ -175,7 +178,7 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
             assert_eq!((&caller.account, id, session), (&original.account, own, same), "{text}");
         }
     }
-    assert!(100 < refused && 100 < read, "{refused} {read}");
+    assert!(refused > 100 && read > 100, "{refused} {read}");
 }
 
 #[tokio::test]

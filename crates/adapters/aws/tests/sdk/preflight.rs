@@ -126,7 +126,8 @@ async fn metadata(responses: Vec<(&'static str, String)>) -> String {
             let said = responses.iter().find(|(end, _)| path.ends_with(end)).map(|(_, said)| said.as_str());
             let said = said.or(path.ends_with("/api/token").then_some("token"));
             let status = if said.is_some() { "200 OK" } else { "404 Not Found" };
-            let (body, ttl) = (said.unwrap_or_default(), "x-aws-ec2-metadata-token-ttl-seconds: 600");
+            let body = said.unwrap_or_default();
+            let ttl = "x-aws-ec2-metadata-token-ttl-seconds: 600";
             let length = body.len();
             let answer = format!(
                 "HTTP/1.1 {status}\r\n{ttl}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"

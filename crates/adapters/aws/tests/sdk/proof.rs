@@ -60,7 +60,8 @@ async fn refusal(sts: &Sts, proof: &Proof, binding: &Binding) -> Refusal {
 fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, headers: &[&str]) -> String {
     let Binding { cluster, nonce, key } = binding();
     let hex = |bytes: [u8; 32]| bytes.map(|byte| format!("{byte:02x}")).concat();
-    let (nonce, key) = (hex(nonce), hex(key));
+    let nonce = hex(nonce);
+    let key = hex(key);
     let value = |name: &str| match name {
         "accept" => "application/json",
         "content-type" => "application/x-www-form-urlencoded; charset=utf-8",

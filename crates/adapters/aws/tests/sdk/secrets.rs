@@ -33,7 +33,7 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
     let reads =
         join_all(all.iter().map(async |secret| secrets.read(secret).await.expect("it waits its turn")));
     let health = async {
-        wait_for("the burst to be used up", async || 26 <= stage.calls(READ).await).await;
+        wait_for("the burst to be used up", async || stage.calls(READ).await >= 26).await;
         balancer.health(&target).await.expect("it has its own rate limit");
     };
     tokio::select! {
@@ -47,12 +47,13 @@ async fn a_throttled_read_delays_the_next_ones_of_all_services() {
     let stage = TestAccount::new().await;
     let secret = parameters(&stage, 1).await.pop_first().expect("one");
     stage.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(2)).await.expect("add a fault");
-    let (session, began) = (stage.session(), Instant::now());
+    let session = stage.session();
+    let began = Instant::now();
     for _ in 0..2 {
         assert_eq!(session.secrets().read(&secret).await.expect_err("throttled").kind, FaultKind::Throttled);
     }
     assert_eq!(session.secrets().read(&secret).await.expect("it is over"), "value");
-    assert!(Duration::from_millis(750) <= began.elapsed(), "{:?}", began.elapsed());
+    assert!(began.elapsed() >= Duration::from_millis(750), "{:?}", began.elapsed());
 }
 
 #[tokio::test]

@@ -108,7 +108,8 @@ impl Service {
         let listener = TcpListener::bind(address).await.expect("bind a service");
         let address = listener.local_addr().expect("it is bound");
         let healthy = Arc::new(AtomicBool::new(true));
-        let (held, release) = (Arc::new(AtomicU32::new(0)), Arc::new(Notify::new()));
+        let held = Arc::new(AtomicU32::new(0));
+        let release = Arc::new(Notify::new());
         let service =
             Self { address, healthy: healthy.clone(), held: held.clone(), release: release.clone() };
         tokio::spawn(async move {

@@ -32,7 +32,8 @@ async fn register_hundred(stage: &TestAccount, group: &GroupView, first: SocketA
     };
     let targets: Vec<Target> = (0..100).map(target).collect();
     let described = targets.iter().map(|target| {
-        let (id, port) = (target.address.ip().to_string(), target.address.port().into());
+        let id = target.address.ip().to_string();
+        let port = target.address.port().into();
         TargetDescription::builder().id(id).port(port).build()
     });
     let call = Client::new(&stage.config()).register_targets().target_group_arn(&group.arn);
@@ -73,8 +74,8 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     let id = stage.instance(service.ip()).await;
     let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let session = stage.session();
-    let ((balancer, target), health_cache) =
-        (target_of(&session, &[&group], &id, service.address), session.health_cache());
+    let (balancer, target) = target_of(&session, &[&group], &id, service.address);
+    let health_cache = session.health_cache();
     let both = async || {
         let own = balancer.health(&target).await.expect("its own question");
         let told = ask(&health_cache, &group, &target, Duration::ZERO).await.expect("the question for all");

@@ -62,7 +62,8 @@ async fn registers_again_as_it_was(restarted: bool) {
     let outside = GroupOptions { outside: true, ..fast_options(TargetType::Ip) };
     let (group, _) = stage.group("web", &outside).await;
     let client = Client::new(&stage.config());
-    let (ip, port) = (service.ip().to_string(), i32::from(service.address.port()));
+    let ip = service.ip().to_string();
+    let port = i32::from(service.address.port());
     let quic = "0x0123456789abcdef";
     let by_hand =
         TargetDescription::builder().id(&ip).port(port).availability_zone("all").quic_server_id(quic);

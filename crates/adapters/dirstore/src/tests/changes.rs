@@ -118,7 +118,8 @@ fn a_file_that_changes_between_looking_and_reading_is_noticed() {
         }),
         ("a pipe", |file| {
             fs::remove_file(file).unwrap();
-            let (fifo, mode) = (rustix::fs::FileType::Fifo, rustix::fs::Mode::RUSR);
+            let fifo = rustix::fs::FileType::Fifo;
+            let mode = rustix::fs::Mode::RUSR;
             rustix::fs::mknodat(rustix::fs::CWD, file, fifo, mode, 0).unwrap();
         }),
     ];

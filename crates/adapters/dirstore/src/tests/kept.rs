@@ -83,7 +83,8 @@ async fn an_id_is_the_one_that_was_released() {
 #[tokio::test]
 async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
     let fixture = TestStore::new().await;
-    let (root, uploads) = (fixture.release(), fixture.folder.path().join("uploads"));
+    let root = fixture.release();
+    let uploads = fixture.folder.path().join("uploads");
     fs::create_dir(&uploads).unwrap();
     symlink(&uploads, root.join("uploads")).unwrap();
     let release = fixture.resolve(&root).await;
@@ -101,7 +102,8 @@ async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
 #[tokio::test]
 async fn whoever_has_seen_a_page_of_another_release_is_sent_the_present_one() {
     let fixture = TestStore::new().await;
-    let (web, api): (ServiceName, ServiceName) = ("web".parse().unwrap(), "api".parse().unwrap());
+    let web: ServiceName = "web".parse().unwrap();
+    let api: ServiceName = "api".parse().unwrap();
     let (good, good_copy) = fixture.staged(&fixture.release()).await;
     let (bad, bad_copy) = fixture.staged(&fixture.release()).await;
     let time = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();

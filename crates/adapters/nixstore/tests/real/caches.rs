@@ -53,7 +53,8 @@ pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
         for stream in listener.incoming().flatten() {
             cache.asked.fetch_add(1, Relaxed);
             if !cache.is_down.load(Relaxed) {
-                let (behaviour, cache) = (behaviour.clone(), cache.clone());
+                let behaviour = behaviour.clone();
+                let cache = cache.clone();
                 thread::spawn(move || answer(stream, &behaviour, &cache));
             }
         }

@@ -193,7 +193,8 @@ async fn a_known_cache_that_goes_down_does_not_hold_up_staging() {
     let first = caches::start_with_handle(Behaviour::Serves(nixery.path("cache")));
     let both = vec![first.address.clone(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
-    let (one, two) = (nixery.offer(&Recipe::default()), nixery.offer(&Recipe::default()));
+    let one = nixery.offer(&Recipe::default());
+    let two = nixery.offer(&Recipe::default());
     store.stage(&release(&one), &Progress::ignored()).await.expect("both caches have it");
     assert_ne!(first.asked.load(Relaxed), 0, "Nix does not know the first cache");
     first.is_down.store(true, Relaxed);

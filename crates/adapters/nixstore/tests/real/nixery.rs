@@ -91,7 +91,8 @@ impl Nixery {
 
     /// Generates a key pair and returns the public key. The secret key is written to `NAME.sec`.
     pub(crate) fn new_key(&self, name: &str) -> String {
-        let (secret, public) = (self.path(&format!("{name}.sec")), self.path(&format!("{name}.pub")));
+        let secret = self.path(&format!("{name}.sec"));
+        let public = self.path(&format!("{name}.pub"));
         let _ = fs::remove_file(&secret);
         self.run("nix-store", &["--generate-binary-cache-key", name, text(&secret), text(&public)]);
         fs::read_to_string(public).expect("the key").trim().to_owned()
@@ -126,7 +127,8 @@ impl Nixery {
     pub(crate) fn build(&self, recipe: &Recipe) -> String {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let expression = self.path("release.nix");
-        let (name, pad) = (format!("web-{number}"), recipe.pad.to_string());
+        let name = format!("web-{number}");
+        let pad = recipe.pad.to_string();
         let mut args = vec!["--no-out-link", text(&expression), "--option", "sandbox", "false"];
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
         args.extend([

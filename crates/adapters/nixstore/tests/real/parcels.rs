@@ -23,8 +23,8 @@ use crate::{
 async fn packed(nixery: &Nixery, path: &str, key: Option<&str>) -> (LocalClosure, Vec<u8>) {
     let key = key.map(|name| nixery.path(&format!("{name}.sec")));
     let closure = LocalClosure::open(path, key.as_deref(), &nixery.path("client")).await.unwrap();
-    let (all, file): (Vec<_>, _) =
-        (closure.paths().into_iter().map(|one| one.path).collect(), nixery.path("parcel"));
+    let all: Vec<_> = closure.paths().into_iter().map(|one| one.path).collect();
+    let file = nixery.path("parcel");
     closure.write_parcel(&all, Box::new(File::create(&file).unwrap()), Progress::ignored()).await.unwrap();
     nixery.forget();
     (closure, fs::read(file).unwrap())
@@ -42,7 +42,8 @@ async fn paths_in_a_cache_are_neither_uploaded_nor_passed_on() {
     nixery.sign(&library, "cache-1");
     nixery.publish(&library);
     let path = nixery.build(&Recipe { needs: Some(library.clone()), ..Recipe::default() });
-    let ((closure, whole), store) = (packed(&nixery, &path, Some("cache-1")).await, world::store(&nixery));
+    let (closure, whole) = packed(&nixery, &path, Some("cache-1")).await;
+    let store = world::store(&nixery);
     let missing = store.missing(&closure.id(), &[], &closure.paths()).await.unwrap();
     assert_eq!(missing, Some(Missing::StorePaths(vec![path.clone()])));
     assert!(!store.is_available(&closure.id(), &path).await);
@@ -122,7 +123,8 @@ async fn a_path_that_the_host_has_unsigned_gets_the_uploaded_signature() {
     nixery.run("cp", &["-r", "--no-preserve=mode", &nixery.build(&Recipe::default()), text(&copy)]);
     nixery.run("chmod", &["-R", "+x", text(&copy)]);
     let add = || nixery.run("nix-store", &["--add", text(&copy)]);
-    let ((closure, parcel), store) = (packed(&nixery, &add(), Some("cache-1")).await, world::store(&nixery));
+    let (closure, parcel) = packed(&nixery, &add(), Some("cache-1")).await;
+    let store = world::store(&nixery);
     let missing = async || store.missing(&closure.id(), &[], &closure.paths()).await.unwrap().unwrap();
     assert_eq!(Missing::StorePaths(vec![add()]), missing().await);
     import(&store, &closure, &parcel).await.unwrap();

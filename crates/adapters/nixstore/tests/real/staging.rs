@@ -118,7 +118,8 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
     let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nixery) }).unwrap();
     let release = store.resolve(&path).await.unwrap();
     let attempt = tokio::spawn({
-        let (store, release) = (store.clone(), release.clone());
+        let store = store.clone();
+        let release = release.clone();
         async move { store.stage(&release, &Progress::ignored()).await }
     });
     let deadline = Instant::now() + Duration::from_secs(60);
@@ -153,7 +154,8 @@ async fn attempts_at_once_do_not_trip_over_each_other() {
         ..world::options(&nixery)
     });
     let theirs = theirs.unwrap();
-    let (first, second) = (mine.resolve(&one).await.unwrap(), theirs.resolve(&two).await.unwrap());
+    let first = mine.resolve(&one).await.unwrap();
+    let second = theirs.resolve(&two).await.unwrap();
     let no_progress = Progress::ignored();
     let done = tokio::join!(
         mine.stage(&first, &no_progress),

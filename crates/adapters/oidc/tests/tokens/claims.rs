@@ -94,7 +94,8 @@ async fn each_bad_header_is_refused_with_its_reason() {
 #[tokio::test]
 async fn each_bad_form_is_refused_with_its_reason() {
     let stage = Stage::new().await;
-    let (header, claims) = (Ec.header().to_string(), stage.claims(NOW).to_string());
+    let header = Ec.header().to_string();
+    let claims = stage.claims(NOW).to_string();
     let good = Ec.sign(&header, &claims);
     let (signed, _) = good.rsplit_once('.').unwrap();
     for (token, words) in [

@@ -46,7 +46,8 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         let stage = Stage::start(Some(Arc::new(config.unwrap()).into())).await;
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, roots).unwrap();
-        let (token, roots) = (Ec.token(&stage.claims(NOW)), file.path().to_str().unwrap());
+        let token = Ec.token(&stage.claims(NOW));
+        let roots = file.path().to_str().unwrap();
         let variables = [(CASE, words), ("ISSUER", &stage.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
         rerun("https_needs", &variables).await;
     }
@@ -76,7 +77,8 @@ async fn a_job_without_a_token_is_told_why() {
 async fn temporary_failures_are_retried_with_pauses() {
     if let Ok(words) = env::var(CASE) {
         // Pause the clock only for retry delays and for an unresponsive server, so that real responses do not time out.
-        let (is_silent, pauses) = (words.contains("no answer"), RefCell::new(Vec::new()));
+        let is_silent = words.contains("no answer");
+        let pauses = RefCell::new(Vec::new());
         if is_silent {
             tokio::time::pause();
         }
@@ -111,12 +113,14 @@ async fn temporary_failures_are_retried_with_pauses() {
 #[tokio::test]
 async fn a_job_gets_new_tokens_for_its_audience() {
     if let Ok(issuer) = env::var(CASE) {
-        let (verifier, audiences) = (Verifier::new(vec![issuer]), ["deployinator:a/b&c=%+é".to_owned()]);
+        let verifier = Verifier::new(vec![issuer]);
+        let audiences = ["deployinator:a/b&c=%+é".to_owned()];
         let next = async || {
             let token = github_token(&audiences[0], |_, _| ()).await.unwrap();
             verifier.verify(&token, &audiences, std::time::SystemTime::now()).await.unwrap()
         };
-        let (first, second) = (next().await, next().await);
+        let first = next().await;
+        let second = next().await;
         assert_eq!(first.claims["repository_id"], "123");
         return assert_ne!(first.id, second.id);
     }

@@ -14,14 +14,16 @@ use crate::stage::{
 
 #[tokio::test]
 async fn an_issuer_that_is_not_configured_is_not_contacted() {
-    let (stage, other) = (Stage::new().await, Stage::new().await);
+    let stage = Stage::new().await;
+    let other = Stage::new().await;
     refused(stage.verify(&Ec.token(&other.claims(NOW)), NOW).await, "is not trusted");
     assert_eq!((stage.requests(), other.requests()), (0, 0));
 }
 
 #[tokio::test]
 async fn one_issuer_cannot_sign_for_another() {
-    let (mut stage, other) = (Stage::new().await, Stage::new().await);
+    let mut stage = Stage::new().await;
+    let other = Stage::new().await;
     stage.verifier = Verifier::new(vec![stage.url.clone(), other.url.clone()]);
     other.publish(&[Rsa.jwk()]);
     stage.after(0, Ec).await.unwrap();

@@ -14,7 +14,8 @@ const SEED: u64 = 7519;
 
 /// Variants of `text`, each with one or two short byte ranges replaced.
 fn variants(text: &str) -> impl Iterator<Item = Vec<u8>> {
-    let (mut chance, original) = (StdRng::seed_from_u64(SEED), text.as_bytes());
+    let mut chance = StdRng::seed_from_u64(SEED);
+    let original = text.as_bytes();
     let all = std::iter::repeat_with(move || {
         let mut bytes = original.to_vec();
         for _ in 0..chance.random_range(1..=2) {
@@ -42,7 +43,7 @@ async fn no_changed_token_is_accepted() {
             let token = String::from_utf8_lossy(&bytes);
             forged += usize::from(stage.verify(&token, NOW).await.expect_err(&token) == Error::Signature);
         }
-        assert!(100 < forged, "{forged}");
+        assert!(forged > 100, "{forged}");
     }
     assert_eq!(stage.requests(), 2);
 }
@@ -57,14 +58,15 @@ async fn signed_claims_are_accepted_only_within_the_rules() {
         let said: Value = serde_json::from_slice(&bytes).unwrap();
         assert!(said["iss"] == stage.url && said["aud"] == AUDIENCE && said["jti"] == found.id, "{said}");
         let [issued, ends] = ["iat", "exp"].map(|name| said[name].as_f64().unwrap() as u64);
-        assert!(issued <= NOW + 300 && NOW < ends && ends - issued <= 86_400, "{said}");
+        assert!(issued <= NOW + 300 && ends > NOW && ends - issued <= 86_400, "{said}");
     }
-    assert!(50 < accepted, "{accepted}");
+    assert!(accepted > 50, "{accepted}");
 }
 
 #[tokio::test]
 async fn no_changed_key_verifies_a_token() {
-    let (stage, key) = (Stage::new().await, Ec.jwk());
+    let stage = Stage::new().await;
+    let key = Ec.jwk();
     for (day, bytes) in (0..500).zip(variants(&json!({ "keys": [key] }).to_string())) {
         stage.answer("/keys", "200 OK", &bytes);
         if stage.after(day * 86_400, Ec).await.is_ok() {

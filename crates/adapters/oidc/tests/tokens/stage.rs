@@ -69,7 +69,8 @@ impl Signer {
     }
 
     pub(crate) fn sign(self, header: impl AsRef<[u8]>, claims: impl AsRef<[u8]>) -> String {
-        let (signed, random) = (format!("{}.{}", encode(header), encode(claims)), SystemRandom::new());
+        let signed = format!("{}.{}", encode(header), encode(claims));
+        let random = SystemRandom::new();
         let signature = match self {
             Self::Rsa => {
                 let mut signature = [0; 256];

@@ -197,10 +197,12 @@ async fn one_that_fled_its_group_does_not_hold_the_answer_back() {
 #[tokio::test]
 async fn there_is_never_more_than_one_at_a_time() {
     let script = Script::new("mkdir $DIR/one || exit 9; echo x >> $DIR/runs; sleep 0.05; rmdir $DIR/one");
-    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], TEST_TIMEOUT));
+    let prober = Arc::new(script.prober());
+    let spec = script.spec(&[], TEST_TIMEOUT);
     let mut probes = tokio::task::JoinSet::new();
     for _ in 0..8 {
-        let (prober, spec) = (prober.clone(), spec.clone());
+        let prober = prober.clone();
+        let spec = spec.clone();
         probes.spawn(async move { prober.probe(&spec, address()).await });
     }
     for answer in probes.join_all().await {
@@ -212,9 +214,11 @@ async fn there_is_never_more_than_one_at_a_time() {
 #[tokio::test]
 async fn one_that_is_given_up_leaves_nothing_behind_and_the_next_one_runs() {
     let script = Script::new(&format!("[ -e $DIR/pids ] && exit 0; {HANGS}"));
-    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], TEST_TIMEOUT));
+    let prober = Arc::new(script.prober());
+    let spec = script.spec(&[], TEST_TIMEOUT);
     let asked = tokio::spawn({
-        let (prober, spec) = (prober.clone(), spec.clone());
+        let prober = prober.clone();
+        let spec = spec.clone();
         async move { prober.probe(&spec, address()).await }
     });
     let pids = script.pids(3).await;
@@ -227,7 +231,8 @@ async fn one_that_is_given_up_leaves_nothing_behind_and_the_next_one_runs() {
 #[tokio::test]
 async fn it_runs_where_and_as_whom_it_is_told() {
     // Switching to the current user needs no privileges.
-    let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
+    let uid = rustix::process::getuid().as_raw();
+    let gid = rustix::process::getgid().as_raw();
     let script = Script::new(&format!("[ \"$(id -u):$(id -g):$PWD\" = {uid}:{gid}:/tmp ]"));
     let found = CommandContext {
         launcher: None,

@@ -103,7 +103,8 @@ async fn the_calls_of_both_sides_run_one_at_a_time_and_in_order() {
     let script = Script::new("echo begin $1 >>calls; sleep 0.1; echo end $1 >>calls");
     let queue = CallQueue::default();
     let [a, b] = [(); 2].map(|()| balancer(script.program(TABLE), &queue));
-    let (one, two) = (target(1), target(2));
+    let one = target(1);
+    let two = target(2);
     let (left, joined) = tokio::join!(a.leave(&one), b.join(&two));
     left.and(joined).unwrap();
     assert_eq!(script.lines("calls"), ["begin leave", "end leave", "begin join", "end join"]);
@@ -114,7 +115,8 @@ async fn a_hang_fails_the_waiting_calls_of_the_same_action_at_once() {
     let script = Script::new("echo $1 >>calls; [ $1 = join ] && exit; echo connecting >&2; sleep 600");
     let program = Program { timeout: Duration::from_secs(2), ..script.program(TABLE) };
     let balancer = balancer(program, &CallQueue::default());
-    let (one, two) = (target(1), target(2));
+    let one = target(1);
+    let two = target(2);
     let (first, second, joined) =
         tokio::join!(balancer.leave(&one), balancer.leave(&two), balancer.join(&one));
     let fault = first.unwrap_err();
@@ -133,7 +135,8 @@ async fn a_hang_fails_the_waiting_calls_of_the_same_action_at_once() {
 #[tokio::test]
 async fn only_an_idle_host_reuses_an_answer_and_only_a_good_one() {
     let files = Files::new(&format!("echo $1 >>calls\n{FILES}"));
-    let (one, idle) = (target(1), Duration::from_secs(9));
+    let one = target(1);
+    let idle = Duration::from_secs(9);
     let asks = async |age| {
         let before = files.0.lines("calls").len();
         let (health, _) = files.1.health_within(&one, age).await.unwrap();

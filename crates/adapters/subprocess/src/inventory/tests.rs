@@ -8,7 +8,8 @@ const H2: &str = r#"{"host": "h2", "address": "10.0.0.2"}"#;
 const H2_GONE: &str = r#"{"host": "h2", "address": "10.0.0.2", "state": "terminated"}"#;
 
 pub(super) fn options(program: Program) -> InventoryOptions {
-    let (host, advertise) = ("h1".parse().unwrap(), "10.0.0.1:7400".parse().unwrap());
+    let host = "h1".parse().unwrap();
+    let advertise = "10.0.0.1:7400".parse().unwrap();
     InventoryOptions {
         program,
         poll: Duration::from_secs(30),

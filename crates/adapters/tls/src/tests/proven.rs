@@ -53,14 +53,16 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let (dir, ca) = (tempfile::tempdir().unwrap(), Authority::new(&host("prod")).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let ca = Authority::new(&host("prod")).unwrap();
         ca.write(&dir.path().join("ca")).unwrap();
         Self { dir, ca, proofs: Arc::default() }
     }
 
     /// Loads the named peer's credentials from disk, as after a restart.
     fn credentials(&self, name: &'static str) -> Credentials {
-        let (file, is_host) = (self.dir.path().join(format!("{name}.key")), name != "job");
+        let file = self.dir.path().join(format!("{name}.key"));
+        let is_host = name != "job";
         let book = Book::open(&file.with_extension("json"), "prod");
         let notary = Arc::new(FakeNotary { name, book, proofs: self.proofs.clone() });
         let name =
@@ -108,7 +110,8 @@ async fn a_ca_beside_keys_names_people_and_no_hosts() {
 #[tokio::test]
 async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
     let world = World::new();
-    let (h1, mut announced) = (world.credentials("h1"), Vec::new());
+    let h1 = world.credentials("h1");
+    let mut announced = Vec::new();
     let old = h1.own_key();
     for is_known in [false, true] {
         assert_eq!(world.credentials("h1").own_key(), old);
@@ -123,7 +126,8 @@ async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
     announced[0].keys[1].0[0] ^= 1;
     assert_eq!(announced[0].keys(), None);
 
-    let (certificate, signature) = (h1.chain().remove(0), h1.sign(b"text").unwrap());
+    let certificate = h1.chain().remove(0);
+    let signature = h1.sign(b"text").unwrap();
     assert_eq!(Purpose::Call.signer(&certificate, b"text", &signature), h1.own_key());
     assert_eq!(Purpose::Renewal.signer(&certificate, b"text", &signature), None);
 }

@@ -15,7 +15,8 @@ async fn a_node_that_stops_after_appending_causes_a_lost_answer() {
     let before = link.node().status().borrow().last_log;
     offline.store(true, Ordering::Release);
     let command = link.command(Act::RaiseLevel { level: 1 });
-    let (proposer, proposal) = (link.clone(), command.clone());
+    let proposer = link.clone();
+    let proposal = command.clone();
     let proposal = tokio::spawn(async move { proposer.submit(&proposal, Duration::from_secs(4)).await });
     let mut status = link.node().status();
     let appended = timeout(TEST_TIMEOUT, status.wait_for(|now| now.last_log > before)).await;

@@ -52,7 +52,8 @@ fn instances_change_together_until_they_run_at_their_new_port() {
     let [old, new] = [9000, 9001].map(|port| format!("instances_at_once = 1\nport = {port}"));
     assert_eq!(applied(&old, &new, true).instances_at_once, None);
     assert_eq!(applied(&old, &format!("{old}\n{CHECK}"), true).instances_at_once, Some(1));
-    let (old, new) = (table(&old), table(&new));
+    let old = table(&old);
+    let new = table(&new);
     for (started, at_once) in [(&old.keys, None), (&new.keys, Some(1))] {
         let restarted = Situation { scope: Scope::Launch, started, is_balancer_reloaded: true };
         assert_eq!(new.towards(&new, restarted).settings.instances_at_once, at_once);

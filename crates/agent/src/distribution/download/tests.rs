@@ -57,7 +57,8 @@ impl PieceSource for TestPeer {
 async fn seeded(dir: &Path) -> (Arc<Parcel>, TestPeer) {
     let spool = Spool::create(dir, 0).unwrap();
     spool.write(0, (7..PIECES << 14).map(|at| (at % 251) as u8).collect()).await.unwrap();
-    let (parcel, registry) = (Parcel::complete(spool).await.unwrap(), Arc::<Registry>::default());
+    let parcel = Parcel::complete(spool).await.unwrap();
+    let registry = Arc::<Registry>::default();
     registry.add(&parcel);
     (parcel, TestPeer { registry, fault: Fault::None, requested: Arc::default() })
 }
@@ -82,7 +83,8 @@ async fn the_next_ancestor_supplies_only_the_pieces_that_a_faulty_parent_did_not
         let dir = tempfile::tempdir().unwrap();
         let (original, seed) = seeded(dir.path()).await;
         let parent = TestPeer { fault, requested: Arc::default(), ..seed.clone() };
-        let (sources, registry) = (both_trees(&[&parent, &seed]), Registry::default());
+        let sources = both_trees(&[&parent, &seed]);
+        let registry = Registry::default();
         let copy =
             download(original.digest, &sources, dir.path(), &registry, &Progress::ignored()).await.unwrap();
         assert!(content(&copy) == content(&original), "{fault:?}");
@@ -98,10 +100,11 @@ async fn pieces_are_passed_on_before_the_download_ends_and_its_failure_reaches_t
     let dir = tempfile::tempdir().unwrap();
     let (original, seed) = seeded(dir.path()).await;
     let parent = TestPeer { registry: Arc::default(), ..seed.clone() };
-    let (of_parent, of_child) =
-        (both_trees(&[&TestPeer { fault: Fault::Stalls, ..seed }]), both_trees(&[&parent]));
-    let (received, registry, ignored) =
-        (Arc::new(AtomicU64::new(0)), Registry::default(), Progress::ignored());
+    let of_parent = both_trees(&[&TestPeer { fault: Fault::Stalls, ..seed }]);
+    let of_child = both_trees(&[&parent]);
+    let received = Arc::new(AtomicU64::new(0));
+    let registry = Registry::default();
+    let ignored = Progress::ignored();
     let counter = received.clone();
     let progress = Progress::new(move |so_far| counter.store(so_far.bytes_done, Ordering::Relaxed));
     let (child, parent) = tokio::join!(

@@ -85,8 +85,8 @@ mod tests {
             assert_eq!(uses(&fleet, &host.parse().unwrap(), &older_agent, group), declared, "{host} {group}");
         }
         let applied_balancers = BTreeMap::from([("web".parse().unwrap(), "arn:aws:old at 80".to_owned())]);
-        let (h1, edited) =
-            ("h1".parse().unwrap(), HostProfile { applied_balancers, ..HostProfile::default() });
+        let h1 = "h1".parse().unwrap();
+        let edited = HostProfile { applied_balancers, ..HostProfile::default() };
         assert!(uses(&fleet, &h1, &edited, "arn:aws:old"));
         assert!(!uses(&fleet, &h1, &edited, "arn:aws:web"), "it is only in the files");
     }

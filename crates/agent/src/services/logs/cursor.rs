@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn a_host_that_leaves_and_returns_resumes_from_its_position() {
-        let (h1, h2) = ("h1".parse().unwrap(), "h2".parse().unwrap());
+        let h1 = "h1".parse().unwrap();
+        let h2 = "h2".parse().unwrap();
         let mut all = Cursors::new(&[place("h1", 10)]);
         assert_eq!(all.of(&h1).all(), [place("h1", 10)]);
         let places = vec![place("h1", 70)];

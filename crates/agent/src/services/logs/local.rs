@@ -361,7 +361,8 @@ mod tests {
                         }
                     }
                     Item::Lines(of) => {
-                        let (known, attempt) = (places[&of.log_key()], of.attempt);
+                        let known = places[&of.log_key()];
+                        let attempt = of.attempt;
                         let new = of.lines.into_iter().filter(|line| known < (attempt, line.next));
                         lines.extend(new.map(|line| line.text));
                     }

@@ -59,8 +59,9 @@ async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
     }
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    let (host, listed, other) =
-        (new_key(dir, "host").await, new_key(dir, "listed").await, new_key(dir, "other").await);
+    let host = new_key(dir, "host").await;
+    let listed = new_key(dir, "listed").await;
+    let other = new_key(dir, "other").await;
     let user = String::from_utf8(unprivileged("id", dir).arg("-un").output().await.unwrap().stdout).unwrap();
     let listener = TcpListener::bind((LOOPBACK, 0)).await.unwrap();
     let ssh_port = listener.local_addr().unwrap().port().into();

@@ -75,7 +75,8 @@ async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
         lines("h2", 2, &[5]),
         StreamStep::KeepOpen,
     ];
-    let (first, second) = (agent(first).await, agent(second).await);
+    let first = agent(first).await;
+    let second = agent(second).await;
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
     let mut logs = client.logs(request());
     let shown = shown(&mut logs, ("h2", 2, 5)).await;
@@ -94,8 +95,8 @@ async fn after_a_gap_the_place_is_where_it_ends_even_if_that_is_further_back() {
         lines("h1", 2, &[30]),
         StreamStep::Fail(None),
     ];
-    let (first, second) =
-        (agent(first).await, agent(vec![lines("h1", 2, &[35]), StreamStep::KeepOpen]).await);
+    let first = agent(first).await;
+    let second = agent(vec![lines("h1", 2, &[35]), StreamStep::KeepOpen]).await;
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
     let shown = shown(&mut client.logs(request()), ("h1", 2, 35)).await;
     assert_eq!(shown, ["h1", "h1 2 90", "gap", "h1 2 30", "lost", "h1 2 35"]);

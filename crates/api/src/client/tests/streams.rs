@@ -41,7 +41,8 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
         Some(RolloutId(7)),
         Some(Cursor::end_of(Revision(7))),
     );
-    let (mut seen, mut lost) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut lost = Vec::new();
     while let Some(step) = watch.next().await.unwrap() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
@@ -160,7 +161,8 @@ async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
     let two = FakeAgent::start(Script { watches: [with].into(), ..Script::default() }).await;
     let mut watch =
         client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
-    let (mut seen, mut waited) = (Vec::new(), Vec::new());
+    let mut seen = Vec::new();
+    let mut waited = Vec::new();
     while let Some(step) = watch.next().await.unwrap() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
@@ -195,10 +197,8 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
 
 #[tokio::test]
 async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
-    let (first, last) = (
-        vec![send_event(8), picture(true), StreamStep::KeepOpen],
-        vec![picture(false), send_event(9), ended()],
-    );
+    let first = vec![send_event(8), picture(true), StreamStep::KeepOpen];
+    let last = vec![picture(false), send_event(9), ended()];
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
     let back = FakeAgent::start(Script::default()).await;
     let addresses = [agent.address(), back.address()];

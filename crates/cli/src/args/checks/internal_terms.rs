@@ -28,7 +28,8 @@ const USER_FACING_CRATES: [&str; 17] = [
 /// Returns the string literals of a source file, excluding comments and tests.
 fn literals(source: &str) -> Vec<String> {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let (mut found, mut rest) = (Vec::new(), source);
+    let mut found = Vec::new();
+    let mut rest = source;
     while let Some(at) = rest.find(['"', '/', '\'']) {
         let here = &rest[at..];
         rest = if here.starts_with("//") {
@@ -61,7 +62,7 @@ fn closing_quote(text: &str) -> Option<usize> {
 fn calls() -> Vec<String> {
     let proto = fs::read_to_string(root().join("proto/deployinator/v1/deployinator.proto")).expect("the API");
     let names = proto.lines().filter_map(|line| Some(line.trim().strip_prefix("rpc ")?.split_once('(')?.0));
-    let joined = |name: &&str| 1 < name.chars().filter(char::is_ascii_uppercase).count();
+    let joined = |name: &&str| name.chars().filter(char::is_ascii_uppercase).count() > 1;
     names.filter(joined).map(str::to_owned).collect()
 }
 
@@ -87,7 +88,9 @@ fn is_product_code(path: &Path) -> bool {
 fn no_text_has_a_word_that_only_its_authors_know() {
     let calls = calls();
     assert!(calls.contains(&"RemoveHost".to_owned()), "{calls:?}");
-    let (mut sources, mut texts, mut found) = (Vec::new(), 0, Vec::new());
+    let mut sources = Vec::new();
+    let mut texts = 0;
+    let mut found = Vec::new();
     for name in USER_FACING_CRATES {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
     }
@@ -101,7 +104,7 @@ fn no_text_has_a_word_that_only_its_authors_know() {
             }
         }
     }
-    assert!(1000 < texts, "only {texts} texts were found");
+    assert!(texts > 1000, "only {texts} texts were found");
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 

@@ -79,7 +79,8 @@ fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
 #[test]
 fn how_far_staging_is_is_told_of_each_host_and_of_a_group_together() {
     let at = |done| {
-        let (paths, bytes) = (40, 80_000_000);
+        let paths = 40;
+        let bytes = 80_000_000;
         let release = "r2".to_owned();
         Some(Staging { release, paths_done: done, paths, bytes_done: done * 2_000_000, bytes })
     };

@@ -105,7 +105,7 @@ enum Field<'a> {
 }
 
 fn varint(mut value: u64, to: &mut Vec<u8>) {
-    while 0x80 <= value {
+    while value >= 0x80 {
         to.push((value & 0x7f) as u8 | 0x80);
         value >>= 7;
     }

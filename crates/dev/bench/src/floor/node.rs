@@ -65,7 +65,8 @@ fn answer_all(options: &Options) -> Result<()> {
     for line in std::io::stdin().lines() {
         let line = line.context("read what is asked")?;
         let (times, commits) = line.split_once(' ').context("asked for no TIMES COMMITS")?;
-        let (times, commits) = (times.parse()?, commits.parse()?);
+        let times = times.parse()?;
+        let commits = commits.parse()?;
         // On a thread of the runtime, where an agent's tasks are too.
         let node = node.clone();
         let answer = runtime.spawn(async move { answer(&node, times, commits).await });

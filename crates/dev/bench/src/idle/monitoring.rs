@@ -49,7 +49,8 @@ impl Receiver {
             fs::write(&agent.config, fs::read_to_string(&agent.config)? + &tables)?;
             agent.environment.push(("SSL_CERT_FILE".into(), roots.display().to_string()));
         }
-        let (acceptor, (count, messages)) = (TlsAcceptor::from(Arc::new(tls)), watch::channel(0));
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let (count, messages) = watch::channel(0);
         tokio::spawn(async move {
             loop {
                 tokio::select! {

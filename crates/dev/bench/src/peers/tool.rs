@@ -75,9 +75,12 @@ impl Peer {
             fs::write(dir.join(name), text)?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
         }
-        let (mut hosts, mut inventory) = (String::new(), "[web]\n".to_owned());
+        let mut hosts = String::new();
+        let mut inventory = "[web]\n".to_owned();
         for agent in &self.stage.fleet.agents {
-            let (host, ip, unit) = (&agent.host, agent.address.ip(), dir.join(&agent.host));
+            let host = &agent.host;
+            let ip = agent.address.ip();
+            let unit = dir.join(&agent.host);
             fs::create_dir(&unit)?;
             fs::write(
                 unit.join("env"),
@@ -122,7 +125,7 @@ impl Peer {
     /// The same after a while; none as soon as all are back.
     pub(super) async fn out_after(&self, patience: Duration) -> usize {
         let began = Instant::now();
-        while 0 < self.out() && began.elapsed() < patience {
+        while self.out() > 0 && began.elapsed() < patience {
             sleep(Duration::from_millis(20)).await;
         }
         self.out()

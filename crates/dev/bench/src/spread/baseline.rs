@@ -59,7 +59,8 @@ pub(super) struct Rsync<'a> {
 
 impl<'a> Rsync<'a> {
     pub(super) async fn start(network: &'a Network, hosts: usize, dir: &Path) -> Result<Self> {
-        let (config, target) = (dir.join("rsyncd.conf"), dir.join("rsync"));
+        let config = dir.join("rsyncd.conf");
+        let target = dir.join("rsync");
         fs::create_dir(&target)?;
         let settings = "log file = /dev/null\nreverse lookup = no\nuse chroot = no\nuid = 0\ngid = 0";
         fs::write(&config, format!("{settings}\n[hosts]\nread only = no\npath = {}\n", target.display()))?;
@@ -82,7 +83,7 @@ impl<'a> Rsync<'a> {
         time_all((1..=self.daemons.len()).map(|number| {
             let mut rsync = self.network.client.command("rsync");
             rsync.args(["-rpz", "--checksum", "--whole-file"]).arg(release);
-            rsync.args((1 < version).then(|| format!("--link-dest=../{number}-{}", version - 1)));
+            rsync.args((version > 1).then(|| format!("--link-dest=../{number}-{}", version - 1)));
             rsync.arg(format!("rsync://{}/hosts/{number}-{version}/", address(number)));
             rsync
         }))

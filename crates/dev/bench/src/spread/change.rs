@@ -19,8 +19,10 @@ const CHANGED_FILES: usize = 10;
 pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     let files = run.size(30, 3000);
     eprintln!("  a change in {files} files");
-    let (dir, network) = (scratch_dir(run)?, Network::new(HOSTS).await?);
-    let (release, policy) = (dir.path().join("release"), dir.path().join("policy.toml"));
+    let dir = scratch_dir(run)?;
+    let network = Network::new(HOSTS).await?;
+    let release = dir.path().join("release");
+    let policy = dir.path().join("policy.toml");
     payload::text(&release, 0..files, 1)?;
     fs::write(&policy, "soak = \"1s\"\n")?;
     let cluster = Cluster::start(run, &network).await?;

@@ -52,11 +52,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     );
     for &(files, rounds) in if run.quick { &[(30, 1)][..] } else { &[(5000, 3), (50_000, 1)] } {
         eprintln!("  {files} files");
-        let (dir, network) = (scratch_dir(run)?, Network::new(HOSTS).await?);
+        let dir = scratch_dir(run)?;
+        let network = Network::new(HOSTS).await?;
         let root = dir.path().join("release");
         payload::dependencies(&root, 0..files, 1)?;
         let release = format!("{files} files, {:.0} MB", megabytes(&root).await?);
-        let (mut theirs, mut ours) = (Vec::new(), WAYS.map(|_| Vec::new()));
+        let mut theirs = Vec::new();
+        let mut ours = WAYS.map(|_| Vec::new());
         for _ in 0..rounds {
             theirs.push(with_rsync(run, &network, &root).await?);
             for ((_, service), costs) in WAYS.iter().zip(&mut ours) {
@@ -123,7 +125,8 @@ async fn with_rsync(run: &Run, network: &Network, root: &Path) -> Result<Cost> {
         sync().await?;
         anyhow::Ok((began.elapsed().as_secs_f64(), megabytes(dir.path()).await? / HOSTS as f64))
     };
-    let ((whole_s, before), (change_s, after)) = (copy(1).await?, copy(2).await?);
+    let (whole_s, before) = copy(1).await?;
+    let (change_s, after) = copy(2).await?;
     Ok(Cost { whole_s, change_s, change_mb: after - before })
 }
 
@@ -144,6 +147,7 @@ async fn with_agents(run: &Run, network: &Network, root: &Path, files: usize, se
         }
         anyhow::Ok((since(began, staged).as_secs_f64(), megabytes(&stores[HOSTS - 1]).await?))
     };
-    let ((whole_s, before), (change_s, after)) = (push(1).await?, push(2).await?);
+    let (whole_s, before) = push(1).await?;
+    let (change_s, after) = push(2).await?;
     Ok(Cost { whole_s, change_s, change_mb: after - before })
 }

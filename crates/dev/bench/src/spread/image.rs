@@ -61,9 +61,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         section.notes.push("Not measured: run `cargo xtask bench` as root.".into());
         return Ok(section);
     };
-    let (dir, rounds) = (scratch_dir(run)?, run.size(1, 3));
+    let dir = scratch_dir(run)?;
+    let rounds = run.size(1, 3);
     let archives = build(run, Path::new(&base), dir.path()).await?;
-    let (mut costs, mut starts) = ([Vec::new(), Vec::new()], [Samples::default(), Samples::default()]);
+    let mut costs = [Vec::new(), Vec::new()];
+    let mut starts = [Samples::default(), Samples::default()];
     for round in 1..=rounds {
         eprintln!("  round {round} of {rounds}");
         let network = Network::new(HOSTS).await?;
@@ -124,7 +126,8 @@ async fn build(run: &Run, base: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
 async fn cost_of(network: &Network, work: impl Future<Output = Result<()>>) -> Result<Cost> {
     output(&mut Command::new("sync")).await?;
     let sent = || network.sent().map(|sent| sent.iter().sum::<u64>());
-    let (before, began) = (sent()?, Instant::now());
+    let before = sent()?;
+    let began = Instant::now();
     work.await?;
     Ok(Cost { time: began.elapsed(), bytes: sent()? - before })
 }
@@ -180,8 +183,10 @@ async fn with_agents(
     archives: &[PathBuf],
     starts: &mut [Samples; 2],
 ) -> Result<Vec<Cost>> {
-    let (cluster, dir) = (Cluster::start(run, network).await?, scratch_dir(run)?);
-    let (release, policy) = (dir.path().join("release"), dir.path().join("policy.toml"));
+    let cluster = Cluster::start(run, network).await?;
+    let dir = scratch_dir(run)?;
+    let release = dir.path().join("release");
+    let policy = dir.path().join("policy.toml");
     payload::text(&release, 0..0, 0)?;
     fs::write(&policy, "soak = \"100ms\"\n")?;
     output(cluster.cli("push").arg(&release).args(["--wait", "--policy"]).arg(&policy)).await?;

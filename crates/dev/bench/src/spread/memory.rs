@@ -29,8 +29,10 @@ struct Peaks {
 }
 
 pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
-    let (small_mb, large_mb) = (run.size(1, 20), run.size(2, 2000));
-    let (small, large) = (peaks(run, small_mb).await?, peaks(run, large_mb).await?);
+    let small_mb = run.size(1, 20);
+    let large_mb = run.size(2, 2000);
+    let small = peaks(run, small_mb).await?;
+    let large = peaks(run, large_mb).await?;
     let ratio = large.first_host.max(large.other_hosts) / small.first_host.max(small.other_hosts);
     let what = format!("peak memory of an agent with {large_mb} MB, divided by that with {small_mb} MB");
     let figure = Figure::new(what, format!("{ratio:.2}"), 1).number(ratio, "ratio");
@@ -49,7 +51,8 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
 
 async fn peaks(run: &Run, size_mb: usize) -> Result<Peaks> {
     eprintln!("  memory with {size_mb} MB");
-    let (release, network) = (scratch_dir(run)?, Network::new(HOSTS).await?);
+    let release = scratch_dir(run)?;
+    let network = Network::new(HOSTS).await?;
     payload::random(release.path(), size_mb * 1_000_000)?;
     let cluster = Cluster::start(run, &network).await?;
     let mut peaks = Peaks::default();

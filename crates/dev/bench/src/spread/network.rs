@@ -40,7 +40,8 @@ pub(super) fn address(number: usize) -> Ipv4Addr {
 
 impl Network {
     pub(super) async fn new(hosts: usize) -> Result<Self> {
-        let (client, bridge) = (Namespace::new().await?, Namespace::new().await?);
+        let client = Namespace::new().await?;
+        let bridge = Namespace::new().await?;
         bridge.run("ip", "link add br0 up type bridge").await?;
         let mut network = Self { client, hosts: Vec::new(), bridge };
         for _ in 0..hosts {

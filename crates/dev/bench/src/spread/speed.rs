@@ -39,7 +39,8 @@ struct Transfer {
 
 pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
     // The baselines take time in proportion to the fleet, so they get a smaller payload.
-    let (bytes, baseline_bytes) = (run.size(128 << 10, 6 << 20), run.size(32 << 10, 256 << 10));
+    let bytes = run.size(128 << 10, 6 << 20);
+    let baseline_bytes = run.size(32 << 10, 256 << 10);
     let mut times = Table::new(
         "Time until the last host has the release, divided by size / link rate",
         [
@@ -131,7 +132,8 @@ async fn baselines(run: &Run, network: &Network, bytes: usize) -> Result<[f64; 2
 impl Transfer {
     async fn measure(run: &Run, network: &Network, source: &OsStr, bytes: usize) -> Result<Self> {
         let cluster = Cluster::start(run, network).await?;
-        let (before, began) = (network.sent()?, SystemTime::now());
+        let before = network.sent()?;
+        let began = SystemTime::now();
         // The counters are read before the rollout adds its traffic. The first host only logs that it has staged.
         let sent = async { cluster.wait_for_logs(&[RECEIVED, STAGED]).await.and_then(|()| network.sent()) };
         let (uploaded, after) = tokio::try_join!(cluster.push(source), sent)?;

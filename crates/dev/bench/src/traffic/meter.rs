@@ -83,7 +83,8 @@ async fn pass(caller: TcpStream, to: SocketAddr, totals: Arc<Totals>) {
     if caller.set_nodelay(true).is_err() || called.set_nodelay(true).is_err() {
         return;
     }
-    let ((from_caller, to_caller), (from_called, to_called)) = (caller.into_split(), called.into_split());
+    let (from_caller, to_caller) = caller.into_split();
+    let (from_called, to_called) = called.into_split();
     // When one side has closed, so has the connection.
     tokio::select! {
         () = copy(from_caller, to_called, Frames::after(PREFACE_BYTES), &totals) => (),
@@ -133,7 +134,7 @@ impl Frames {
                 && self.header.len() == HEADER_BYTES
             {
                 self.skip = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-                found += u64::from(kind == DATA && 0 < self.skip);
+                found += u64::from(kind == DATA && self.skip > 0);
                 self.header.clear();
             }
         }

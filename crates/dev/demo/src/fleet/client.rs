@@ -14,9 +14,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Fleet {
     /// The certificate of one host.
-    ///
-    /// # Errors
-    /// The fleet does not use TLS.
     pub fn credentials_of(&self, number: usize) -> Result<Credentials> {
         let folder = self.dir.join(format!("{}.tls", self.agents[number].host));
         Credentials::open(&folder).context("use a host's certificate")
@@ -34,9 +31,6 @@ impl Fleet {
     }
 
     /// Requests the status from one agent.
-    ///
-    /// # Errors
-    /// The request fails or times out.
     pub async fn status_of(&self, number: usize) -> Result<StatusResponse> {
         let address = self.agents[number].address;
         let request = async {
@@ -47,9 +41,6 @@ impl Fleet {
     }
 
     /// Tries the running agents in order, and returns the first status that is not stale.
-    ///
-    /// # Errors
-    /// No agent returns a fresh status.
     pub async fn status(&self) -> Result<StatusResponse> {
         for number in 0..self.agents.len() {
             if self.agents[number].child.is_some()

@@ -7,9 +7,6 @@ use std::{
 };
 
 /// Records a run by appending one line to `file` in a single write, and syncs the file.
-///
-/// # Errors
-/// The file cannot be written.
 pub fn record(file: &Path, line: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().create(true).append(true).open(file)?;
     file.write_all(format!("{}\n", line.replace('\n', " ")).as_bytes())?;
@@ -17,9 +14,6 @@ pub fn record(file: &Path, line: &str) -> io::Result<()> {
 }
 
 /// The number of runs recorded in `file`; 0 if it does not exist.
-///
-/// # Errors
-/// The file exists but cannot be read.
 pub fn runs(file: &Path) -> io::Result<usize> {
     match std::fs::read_to_string(file) {
         Ok(text) => Ok(text.lines().count()),

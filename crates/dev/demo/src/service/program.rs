@@ -126,8 +126,9 @@ fn mark(arguments: &Arguments, moment: Moment) -> anyhow::Result<()> {
 /// Runs until `shutdown` resolves. Returns the service unless it has already closed its port.
 async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = ()>) -> Option<Service> {
     let mut service = Some(service);
-    let (mut shutdown, mut ready, mut closing) =
-        (pin!(shutdown), pin!(quirks.report_ready()), pin!(quirks.closing()));
+    let mut shutdown = pin!(shutdown);
+    let mut ready = pin!(quirks.report_ready());
+    let mut closing = pin!(quirks.closing());
     let mut is_ready = false;
     loop {
         tokio::select! {
@@ -165,7 +166,8 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     anyhow::ensure!(arguments.bad != Some(Bad::Exit), "{} was built to exit", arguments.release);
     let listen = SocketAddr::new(arguments.bind, arguments.port);
     let healthy = !arguments.unhealthy && arguments.bad != Some(Bad::Health);
-    let (release, host) = (arguments.release.clone(), arguments.host.clone());
+    let release = arguments.release.clone();
+    let host = arguments.host.clone();
     let fails_requests = arguments.bad == Some(Bad::Requests);
     let service = Service::start(Options { listen, release, host, healthy, fails_requests })
         .await

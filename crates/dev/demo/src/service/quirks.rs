@@ -49,25 +49,19 @@ pub struct Quirks {
 
 impl Quirks {
     /// Spawns this program again without `--fork`. The caller must then exit.
-    ///
-    /// # Errors
-    /// The process cannot be spawned.
     pub fn daemonize(&self) -> io::Result<()> {
         let arguments = env::args_os().skip(1).filter(|argument| argument != FORK.0);
         Command::new(env::current_exe()?).args(arguments).env_remove(FORK.1).spawn().map(drop)
     }
 
     /// Starts the orphan processes and the output flood, if requested.
-    ///
-    /// # Errors
-    /// A process cannot be spawned.
     pub fn begin(&self) -> io::Result<()> {
         for number in 0..self.grandchildren {
             let session = if number % 2 == 0 { "" } else { "setsid " };
             let line = format!("({session}sleep 1000000 &)");
             Command::new("sh").args(["-c", &line]).stdin(Stdio::null()).status()?;
         }
-        if 0 < self.spew_bytes {
+        if self.spew_bytes > 0 {
             let bytes = self.spew_bytes;
             std::thread::spawn(move || spew(bytes));
         }
@@ -110,7 +104,8 @@ fn spew(bytes: u64) {
     // Use a duplicate descriptor, so that other threads do not wait for the stdout lock.
     let Ok(output) = io::stdout().as_fd().try_clone_to_owned() else { return };
     let mut output = io::BufWriter::with_capacity(1 << 16, File::from(output));
-    let (mut written, mut number) = (0, 0_u64);
+    let mut written = 0;
+    let mut number = 0_u64;
     while written < bytes {
         let line = format!("{number:012} {:=<50}\n", "");
         if output.write_all(line.as_bytes()).is_err() {

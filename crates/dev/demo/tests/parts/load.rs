@@ -79,7 +79,8 @@ impl Fleet {
 
 async fn serve(release: &str, host: &str) -> Service {
     let listen = ([127, 0, 0, 1], 0).into();
-    let (release, host) = (release.to_owned(), host.to_owned());
+    let release = release.to_owned();
+    let host = host.to_owned();
     Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
 }
 
@@ -88,7 +89,8 @@ async fn grow(load: &Load, by: u64) {
     let before = load.snapshot();
     wait_for("the load to go on", || async {
         let Totals { requests, long_requests, uploads, .. } = load.snapshot();
-        let (all, long) = (requests - before.requests, long_requests - before.long_requests);
+        let all = requests - before.requests;
+        let long = long_requests - before.long_requests;
         let uploads = uploads - before.uploads;
         (long >= by && all - long - uploads >= by).then_some(())
     })

@@ -41,9 +41,11 @@ impl Caller {
         let now = shared.now();
         let world = shared.lock();
         let settings = &world.cloud().settings;
-        let (account, ours) = (&settings.account, settings.region.clone());
+        let account = &settings.account;
+        let ours = settings.region.clone();
         let Some((key, region)) = credential.as_deref().and_then(scope) else {
-            let (name, arn) = (from.ip().to_string(), "anonymous".to_owned());
+            let name = from.ip().to_string();
+            let arn = "anonymous".to_owned();
             return Self { name, arn, state: State::Anonymous, key: None, region: None, ours };
         };
         let region = Some(region.to_owned());

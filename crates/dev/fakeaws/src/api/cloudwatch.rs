@@ -22,7 +22,8 @@ pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
     }
     let request: DescribeAlarms = serde_json::from_slice(&call.body)
         .map_err(|error| Refusal::new("SerializationException", format!("read the body: {error}")))?;
-    let (region, account) = (&cloud.settings.region, &cloud.settings.account);
+    let region = &cloud.settings.region;
+    let account = &cloud.settings.account;
     let mut response = json!({ "MetricAlarms": [], "CompositeAlarms": [], "LogAlarms": [] });
     for kind in request.alarm_types.unwrap_or_else(|| vec!["MetricAlarm".to_owned()]) {
         let Some(list) = response.get_mut(format!("{kind}s")) else {

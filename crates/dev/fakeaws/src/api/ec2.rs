@@ -52,7 +52,8 @@ fn page<'a>(
     params: &Params,
     now: Now,
 ) -> Result<(Vec<&'a Instance>, Option<String>), Refusal> {
-    let (ids, limit) = (params.list("InstanceId"), params.number::<usize>("MaxResults")?);
+    let ids = params.list("InstanceId");
+    let limit = params.number::<usize>("MaxResults")?;
     if !ids.is_empty() {
         if limit.is_some() {
             let text = "The parameter instancesSet cannot be used with the parameter maxResults";

@@ -29,7 +29,8 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
         }
         "DescribeTargetHealth" => target_health(cloud, params, now),
         "RegisterTargets" => {
-            let (arn, targets) = (params.need("TargetGroupArn")?, targets(params)?);
+            let arn = params.need("TargetGroupArn")?;
+            let targets = targets(params)?;
             let said: Vec<Said> = params.structures("Targets.member").iter().map(said).collect();
             if cloud.group(arn)?.options.outside && said.iter().any(|said| said.zone.is_none()) {
                 return Err(Refusal::validation("You must specify an Availability Zone for IP targets"));
@@ -39,7 +40,8 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
         }
         "DeregisterTargets" => {
-            let (arn, targets) = (params.need("TargetGroupArn")?, targets(params)?);
+            let arn = params.need("TargetGroupArn")?;
+            let targets = targets(params)?;
             shared.change(|cloud, now| cloud.deregister(arn, &targets, now))?;
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
         }
@@ -106,7 +108,8 @@ fn told(cloud: &Cloud, group: &Group, target: &Target, now: Now) -> Told {
 }
 
 fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
-    let (arns, names) = (params.list("TargetGroupArns.member"), params.list("Names.member"));
+    let arns = params.list("TargetGroupArns.member");
+    let names = params.list("Names.member");
     let balancer = params.get("LoadBalancerArn").map(|arn| cloud.balancer(arn)).transpose()?;
     arns.iter().try_for_each(|arn| cloud.group(arn).map(drop))?;
     let found = cloud.groups.iter().filter(|group| {
@@ -126,7 +129,8 @@ fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
 }
 
 fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
-    let (arns, names) = (params.list("LoadBalancerArns.member"), params.list("Names.member"));
+    let arns = params.list("LoadBalancerArns.member");
+    let names = params.list("Names.member");
     arns.iter().try_for_each(|arn| cloud.balancer(arn).map(drop))?;
     let found = cloud.balancers.iter().filter(|balancer| {
         (arns.is_empty() || arns.contains(&balancer.arn.as_str()))

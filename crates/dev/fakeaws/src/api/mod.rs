@@ -140,9 +140,11 @@ async fn read(request: Request<Incoming>) -> Result<Call, Refusal> {
     let asked = Params::parse(&query);
     let unreadable = |error| Refusal::new("MalformedInput", format!("read the body: {error}"));
     let body = Limited::new(body, BODY_LIMIT_BYTES).collect().await.map_err(unreadable)?.to_bytes();
-    let (method, headers) = (head.method, head.headers);
+    let method = head.method;
+    let headers = head.headers;
     if method != Method::POST && asked.get("Action").is_none() {
-        let (service, action) = (Service::S3, s3::action(&method, &path).to_owned());
+        let service = Service::S3;
+        let action = s3::action(&method, &path).to_owned();
         return Ok(Call { service, action, params: asked, method, path, query, headers, body });
     }
     let target = headers.get("x-amz-target").and_then(|value| value.to_str().ok());

@@ -30,7 +30,8 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Resul
 
 fn answer(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, Refusal> {
     let of = |name| call.params.need(name);
-    let (group, hook) = (of("AutoScalingGroupName")?, of("LifecycleHookName")?);
+    let group = of("AutoScalingGroupName")?;
+    let hook = of("LifecycleHookName")?;
     let instance = of("InstanceId")?;
     shared.change(|cloud, now| cloud.answer_hook(group, hook, instance, answer, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))

@@ -140,7 +140,7 @@ pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2]
 /// HMAC with SHA-256, by RFC 2104.
 fn hmac(key: &[u8], text: &str) -> [u8; 32] {
     let mut block = [0; BLOCK];
-    if BLOCK < key.len() {
+    if key.len() > BLOCK {
         block[..32].copy_from_slice(&Sha256::digest(key));
     } else {
         block[..key.len()].copy_from_slice(key);

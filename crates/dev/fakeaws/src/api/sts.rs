@@ -22,7 +22,9 @@ pub(super) fn execute(cloud: &Cloud, call: &Call, caller: &Caller) -> Result<Rep
     if call.action != "GetCallerIdentity" {
         return Err(no_such_action(call));
     }
-    let (arn, id, account) = (key.arn(), key.user_id(), &key.owner.account);
+    let arn = key.arn();
+    let id = key.user_id();
+    let account = &key.owner.account;
     if wants_json(call) {
         let result = json!({ "Account": account, "Arn": arn, "UserId": id });
         let metadata = json!({ "RequestId": REQUEST_ID });

@@ -65,7 +65,8 @@ impl Cloud {
     ) -> Result<Listener, Refusal> {
         let group = self.group_named(group)?.arn.clone();
         let found = self.balancers.iter().find(|known| known.name == balancer).ok_or_else(no_balancer)?;
-        let (balancer, path) = (found.arn.clone(), found.arn.replace(":loadbalancer/", ":listener/"));
+        let balancer = found.arn.clone();
+        let path = found.arn.replace(":loadbalancer/", ":listener/");
         let arn = format!("{path}/{}", self.digits());
         let listener = Listener { arn, balancer, address, group };
         self.listeners.push(listener.clone());

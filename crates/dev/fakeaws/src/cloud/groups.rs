@@ -83,7 +83,8 @@ impl Cloud {
     }
 
     pub(super) fn arn(&self, resource: &str) -> String {
-        let (region, account) = (&self.settings.region, &self.settings.account);
+        let region = &self.settings.region;
+        let account = &self.settings.account;
         format!("arn:aws:elasticloadbalancing:{region}:{account}:{resource}")
     }
 
@@ -110,7 +111,8 @@ impl Cloud {
         now: Now,
     ) -> Result<Vec<Stay>, Refusal> {
         let group = self.group(arn)?;
-        let (kind, port) = (group.options.target_type, group.options.port);
+        let kind = group.options.target_type;
+        let port = group.options.port;
         match kind {
             TargetType::Instance => self.check_instances(targets, now)?,
             TargetType::Ip => check_ips(targets)?,

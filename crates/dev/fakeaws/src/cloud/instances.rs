@@ -94,7 +94,9 @@ impl Instance {
 
     pub(crate) fn view(&self, now: Now) -> InstanceView {
         let NewInstance { tags, private_ipv4, public_ipv4, ipv6, .. } = self.made.clone();
-        let (id, zone, state) = (self.id.clone(), self.zone.clone(), self.state(now).named().1.to_owned());
+        let id = self.id.clone();
+        let zone = self.zone.clone();
+        let state = self.state(now).named().1.to_owned();
         InstanceView { id, state, tags, zone, private_ipv4, public_ipv4, ipv6 }
     }
 }
@@ -116,13 +118,14 @@ impl Cloud {
         if let Some(address) = addresses(&new).find(|address| self.instance_at(*address, now).is_some()) {
             return Err(Refusal::new("InvalidIPAddress.InUse", format!("Address {address} is in use.")));
         }
-        if new.user_data.as_ref().is_some_and(|data| USER_DATA < data.len()) {
+        if new.user_data.as_ref().is_some_and(|data| data.len() > USER_DATA) {
             let text = format!("User data is limited to {USER_DATA} bytes");
             return Err(Refusal::new("InvalidParameterValue", text));
         }
         let zone = new.zone.clone().unwrap_or_else(|| format!("{}a", self.settings.region));
         let until = now + self.settings.pending;
-        let (life, interruption) = (Life::Started, None);
+        let life = Life::Started;
+        let interruption = None;
         self.instances.push(Instance { id, zone, launched: now, made: new, interruption, life, until });
         Ok(&self.instances[self.instances.len() - 1])
     }
@@ -135,7 +138,8 @@ impl Cloud {
 
     /// Changes the life of an instance.
     pub(crate) fn act(&mut self, id: &str, act: Act, now: Now) -> Result<(), Refusal> {
-        let (pending, stopping) = (self.settings.pending, self.settings.stopping);
+        let pending = self.settings.pending;
+        let stopping = self.settings.stopping;
         let listed = self.settings.terminated_listed;
         let instance = self.instance_mut(id, now)?;
         let (life, takes) = match (act, instance.life) {

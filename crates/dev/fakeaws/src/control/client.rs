@@ -52,9 +52,6 @@ impl Control {
     }
 
     /// Time since the server was started, as in samples.
-    ///
-    /// # Errors
-    /// When the call fails, as with all others.
     pub async fn now(&self) -> Result<Duration, Failed> {
         self.call(Method::GET, "/now", &()).await.map(Duration::from_millis)
     }
@@ -68,9 +65,6 @@ impl Control {
     }
 
     /// The instances that are listed.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn instances(&self) -> Result<Vec<InstanceView>, Failed> {
         self.call(Method::GET, "/instances", &()).await
     }
@@ -100,9 +94,6 @@ impl Control {
     }
 
     /// Makes an Auto Scaling group of all instances whose tag [`SCALING_TAG`](crate::SCALING_TAG) names it, or changes it.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn put_scaling_group(&self, name: &str, options: &ScalingOptions) -> Result<(), Failed> {
         self.call(Method::PUT, &format!("/scaling/{name}"), options).await
     }
@@ -232,58 +223,37 @@ impl Control {
     }
 
     /// Adds a fault. The first that was added and is about a call is the one that it gets.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn add_fault(&self, fault: &Fault) -> Result<(), Failed> {
         self.call(Method::POST, "/faults", fault).await
     }
 
     /// Removes all faults.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn clear_faults(&self) -> Result<(), Failed> {
         self.call(Method::DELETE, "/faults", &()).await
     }
 
     /// The faults that are set, with what is left of the counted ones.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn faults(&self) -> Result<Vec<Fault>, Failed> {
         self.call(Method::GET, "/faults", &()).await
     }
 
     /// Says how often calls may be made from now on; with none, as often as anybody likes.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn set_rates(&self, rates: &[Rate]) -> Result<(), Failed> {
         self.call(Method::PUT, "/rates", &rates).await
     }
 
     /// Says which zones are out of order from now on: EC2 then describes only instances that are named, and in other zones.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn disrupt(&self, zones: &[&str]) -> Result<(), Failed> {
         self.call(Method::PUT, "/disrupted", &zones).await
     }
 
     /// Says what roles may do from now on, as in an IAM policy: `ec2:DescribeInstances`, `s3:*`; with nothing, everything.
     /// Access keys of users, and such as nobody handed out, may always do everything.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn allow(&self, actions: Option<&[&str]>) -> Result<(), Failed> {
         self.call(Method::PUT, "/allowed", &actions).await
     }
 
     /// Says what the metadata service hands out as credentials from now on.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn set_credentials(&self, credentials: Credentials) -> Result<(), Failed> {
         self.call(Method::PUT, "/credentials", &credentials).await
     }
@@ -297,43 +267,28 @@ impl Control {
     }
 
     /// Deletes a role, and makes another one with its name: the id is new, and the keys of its sessions are gone.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn remake_role(&self, role: &str) -> Result<(), Failed> {
         self.call(Method::POST, &format!("/roles/{role}/remake"), &()).await
     }
 
     /// Puts an object, and returns its ETag, with the quotes.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn put_object(&self, bucket: &str, key: &str, bytes: Vec<u8>) -> Result<String, Failed> {
         let path = format!("/objects/{bucket}/{key}");
         self.exchange(Method::PUT, &path, bytes).await
     }
 
     /// Removes an object; its bucket stays.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn remove_object(&self, bucket: &str, key: &str) -> Result<(), Failed> {
         let path = format!("/objects/{bucket}/{key}");
         self.call::<String>(Method::DELETE, &path, &()).await.map(drop)
     }
 
     /// How often who called what.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn calls(&self) -> Result<Vec<CallCount>, Failed> {
         self.call(Method::GET, "/calls", &()).await
     }
 
     /// Counts calls from zero.
-    ///
-    /// # Errors
-    /// When the call fails.
     pub async fn reset_calls(&self) -> Result<(), Failed> {
         self.call(Method::DELETE, "/calls", &()).await
     }

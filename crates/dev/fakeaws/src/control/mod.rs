@@ -302,7 +302,8 @@ fn make_key(shared: &Shared, NewKey { account, role, name }: NewKey) -> Result<A
     let now = shared.now();
     let mut world = shared.lock();
     let settings = &world.cloud().settings;
-    let (account, lifetime) = (account.unwrap_or_else(|| settings.account.clone()), settings.credentials);
+    let account = account.unwrap_or_else(|| settings.account.clone());
+    let lifetime = settings.credentials;
     let owner = Owner { account, role, name };
     owner.check()?;
     Ok(world.keys.make(owner, lifetime, now).view())

@@ -61,7 +61,9 @@ pub(super) fn pick(shared: &Arc<Shared>, listener: &str) -> Option<Picked> {
     let group = listener.group.clone();
     let (member, Route { address, cut }) = plane.pick(cloud, &group, now)?;
     let is_late = Arc::new(AtomicBool::new(false));
-    let (of_flight, ended_in, late) = (shared.clone(), group.clone(), is_late.clone());
+    let of_flight = shared.clone();
+    let ended_in = group.clone();
+    let late = is_late.clone();
     let flight = InFlight::new(move |end| {
         let timed_out = end == End::Cut && late.load(Ordering::SeqCst);
         of_flight.lock().plane.ended(&ended_in, member, end, timed_out);

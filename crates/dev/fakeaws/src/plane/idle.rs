@@ -85,7 +85,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn whatever_passes_starts_the_time_anew() {
-        let (idle, began) = (Idle::default(), Instant::now());
+        let idle = Idle::default();
+        let began = Instant::now();
         let parts = idle.clone();
         let passing = tokio::spawn(async move {
             for _ in 0..5 {

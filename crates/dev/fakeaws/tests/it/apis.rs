@@ -29,7 +29,9 @@ async fn instances_are_found_by_tag_and_state_on_all_pages() {
     assert_eq!((all.status, all.text("nextToken")), (200, None), "{}", all.body);
     assert_eq!(all.texts("instanceId"), prod[1..].iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(all.text("privateIpAddress"), Some("10.0.0.2"));
-    let (mut found, mut token, mut pages) = (Vec::new(), String::new(), 0);
+    let mut found = Vec::new();
+    let mut token = String::new();
+    let mut pages = 0;
     loop {
         let page = stage.ec2(&format!("{form}&MaxResults=5&NextToken={token}")).await;
         assert_eq!(page.status, 200, "{}", page.body);

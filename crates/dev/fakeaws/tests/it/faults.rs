@@ -11,7 +11,8 @@ const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 #[tokio::test]
 async fn each_service_fails_in_its_own_words() {
     let stage = Stage::new().await;
-    let (elb, ec2) = ("Action=DescribeTargetGroups", "Action=DescribeInstances");
+    let elb = "Action=DescribeTargetGroups";
+    let ec2 = "Action=DescribeInstances";
     for (kind, of_elb, of_ec2) in [
         (FaultKind::Throttle, (400, "Throttling"), (503, "RequestLimitExceeded")),
         (FaultKind::Error, (500, "InternalFailure"), (500, "InternalError")),
@@ -133,8 +134,8 @@ async fn credentials_expire_and_are_missing_on_demand_and_tell_who_calls() {
         let url = stage.server.api_url();
         request(&url, "POST", "/", &[("authorization", &signed(key))], form.to_owned()).await.unwrap()
     };
-    let (instances, groups) =
-        ("Version=2016-11-15&Action=DescribeInstances", "Version=2015-12-01&Action=DescribeTargetGroups");
+    let instances = "Version=2016-11-15&Action=DescribeInstances";
+    let groups = "Version=2015-12-01&Action=DescribeTargetGroups";
     assert_eq!(may(&own.id, instances).await.status, 200);
     let denied = may(&own.id, groups).await;
     assert_eq!(denied.error(), (403, "AccessDenied"));

@@ -86,7 +86,8 @@ async fn an_instance_is_its_role_and_its_own_id_in_xml_and_in_json() {
 #[tokio::test]
 async fn a_role_has_one_id_until_it_is_made_again() {
     let stage = Stage::new().await;
-    let ((first, one), (_, two)) = (launch(&stage).await, launch(&stage).await);
+    let (first, one) = launch(&stage).await;
+    let (_, two) = launch(&stage).await;
     let role =
         async |key: &AccessKey| identity(&stage.identity(key).await).1.split_once(':').unwrap().0.to_owned();
     let before = role(&one).await;
@@ -133,7 +134,8 @@ async fn what_is_signed_cannot_be_changed_and_what_is_not_can() {
 #[tokio::test]
 async fn a_key_is_good_with_its_own_secret_and_token_only() {
     let stage = Stage::new().await;
-    let ((_, one), (_, two)) = (launch(&stage).await, launch(&stage).await);
+    let (_, one) = launch(&stage).await;
+    let (_, two) = launch(&stage).await;
     let user = stage.control.make_key(&NewKey::user("ops")).await.unwrap();
     for (wrong, refusal) in [
         (AccessKey { secret: two.secret.clone(), ..one.clone() }, MISMATCH),

@@ -35,7 +35,8 @@ async fn launch(stage: &Stage, last: u8) -> InstanceView {
 #[tokio::test]
 async fn nothing_is_told_without_a_good_token_of_the_same_instance() {
     let stage = Stage::new().await;
-    let (one, two) = (launch(&stage, 1).await, launch(&stage, 2).await);
+    let one = launch(&stage, 1).await;
+    let two = launch(&stage, 2).await;
     let url = stage.server.metadata_url();
     let path = |view: &InstanceView| format!("/{}/latest/meta-data/instance-id", view.id);
     let good = token(&url, &format!("/{}", one.id)).await;
@@ -57,7 +58,8 @@ async fn nothing_is_told_without_a_good_token_of_the_same_instance() {
 #[tokio::test]
 async fn callers_are_told_apart_by_listener_path_or_address() {
     let stage = Stage::new().await;
-    let (one, two) = (launch(&stage, 1).await, launch(&stage, 2).await);
+    let one = launch(&stage, 1).await;
+    let two = launch(&stage, 2).await;
     let shared = stage.server.metadata_url();
     let own = stage.control.open_metadata(&two.id, ([127, 0, 0, 1], 0).into()).await.unwrap().to_string();
     let path = "/latest/meta-data/instance-id";
@@ -71,7 +73,8 @@ async fn callers_are_told_apart_by_listener_path_or_address() {
 #[tokio::test]
 async fn an_instance_learns_who_and_where_it_is() {
     let stage = Stage::new().await;
-    let (one, two) = (launch(&stage, 1).await, launch(&stage, 2).await);
+    let one = launch(&stage, 1).await;
+    let two = launch(&stage, 2).await;
     let url = stage.server.metadata_url();
     let good = token(&url, "").await;
     let told = async |path: &str| {

@@ -22,7 +22,8 @@ fn quick() -> GroupOptions {
 /// A service that is registered and healthy.
 async fn target(stage: &Stage, group: &GroupView, ip: [u8; 4]) -> (Service, String) {
     let service = Service::start(ip).await;
-    let (id, port) = (stage.instance(service.address).await.id, service.address.port());
+    let id = stage.instance(service.address).await.id;
+    let port = service.address.port();
     stage.change("RegisterTargets", group, &id, Some(port)).await;
     stage.wait_for_state(group, &id, port, "healthy").await;
     (service, id)

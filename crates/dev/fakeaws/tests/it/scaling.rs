@@ -11,7 +11,8 @@ async fn an_instance_is_terminated_when_the_hook_of_its_group_is_completed() {
     let stage = Stage::new().await;
     let tags = [(SCALING_TAG.to_owned(), "web".to_owned())].into();
     let id = stage.control.launch(&NewInstance { tags, ..NewInstance::default() }).await.unwrap().id;
-    let (name, notifies) = ("drain".to_owned(), Some("arn:aws:sns:eu-central-1:1:x".to_owned()));
+    let name = "drain".to_owned();
+    let notifies = Some("arn:aws:sns:eu-central-1:1:x".to_owned());
     let hook = TerminationHook { name, notifies, timeout: Duration::from_secs(300) };
     let options = ScalingOptions { hooks: vec![hook], checks_balancer: true, ..ScalingOptions::default() };
     stage.control.put_scaling_group("web", &options).await.unwrap();
@@ -46,7 +47,8 @@ async fn an_instance_is_terminated_when_the_hook_of_its_group_is_completed() {
     };
     wait_for("the instance to be terminated", is_ending).await;
 
-    let (url, form) = (stage.server.api_url(), "Version=2011-01-01&Action=DescribeLifecycleHooks");
+    let url = stage.server.api_url();
+    let form = "Version=2011-01-01&Action=DescribeLifecycleHooks";
     let elsewhere = IDENTITY.replace("eu-central-1", "us-east-1");
     for (headers, code) in [
         (vec![], "MissingAuthenticationToken"),

@@ -46,7 +46,8 @@ impl Raw {
 
     /// The texts of all elements with this name.
     pub(crate) fn texts(&self, element: &str) -> Vec<&str> {
-        let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+        let open = format!("<{element}>");
+        let close = format!("</{element}>");
         let parts = self.body.split(open.as_str()).skip(1);
         parts.filter_map(|part| part.split(close.as_str()).next()).collect()
     }
@@ -227,12 +228,16 @@ impl Service {
     pub(crate) async fn start_at(address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await.expect("bind a service");
         let address = listener.local_addr().expect("the address of a service");
-        let (health, slow_ms) = (Arc::new(AtomicU16::new(200)), Arc::new(AtomicU64::new(0)));
+        let health = Arc::new(AtomicU16::new(200));
+        let slow_ms = Arc::new(AtomicU64::new(0));
         let requests = Arc::new(AtomicU64::new(0));
         let tasks = Tasks::default();
-        let (code, delay, count) = (health.clone(), slow_ms.clone(), requests.clone());
+        let code = health.clone();
+        let delay = slow_ms.clone();
+        let count = requests.clone();
         tasks.listen(listener, move |request, _| {
-            let (code, delay) = (code.load(Ordering::SeqCst), delay.load(Ordering::SeqCst));
+            let code = code.load(Ordering::SeqCst);
+            let delay = delay.load(Ordering::SeqCst);
             if request.uri().path() != "/healthz" {
                 count.fetch_add(1, Ordering::SeqCst);
             }

@@ -26,7 +26,8 @@ async fn stage() -> Stage {
 async fn a_target_is_initial_until_checked_and_drains_for_the_whole_delay() {
     let stage = stage().await;
     let service = Service::start([127, 0, 0, 1]).await;
-    let (id, port) = (stage.instance(service.address).await.id, service.address.port());
+    let id = stage.instance(service.address).await.id;
+    let port = service.address.port();
     service.health.store(503, Ordering::SeqCst);
     let (group, _) = stage.group("web", quick()).await;
     assert_eq!(stage.change("RegisterTargets", &group, &id, Some(port)).await.status, 200);
@@ -55,9 +56,11 @@ async fn a_target_is_initial_until_checked_and_drains_for_the_whole_delay() {
 #[tokio::test]
 async fn targets_are_keyed_by_id_and_port_and_leave_as_often_as_they_like() {
     let stage = stage().await;
-    let (one, two) = (Service::start([127, 0, 0, 1]).await, Service::start([127, 0, 0, 1]).await);
+    let one = Service::start([127, 0, 0, 1]).await;
+    let two = Service::start([127, 0, 0, 1]).await;
     let id = stage.instance(one.address).await.id;
-    let (one, two) = (one.address.port(), two.address.port());
+    let one = one.address.port();
+    let two = two.address.port();
     let (group, _) = stage.group("web", GroupOptions { port: one, ..quick() }).await;
     // Without a port it is the group's own.
     assert_eq!(stage.change("RegisterTargets", &group, &id, None).await.status, 200);
@@ -84,7 +87,8 @@ async fn targets_are_keyed_by_id_and_port_and_leave_as_often_as_they_like() {
 async fn a_group_that_is_not_attached_or_a_zone_that_is_not_enabled_is_unused() {
     let stage = Stage::new().await;
     let service = Service::start([127, 0, 0, 1]).await;
-    let (id, port) = (stage.instance(service.address).await.id, service.address.port());
+    let id = stage.instance(service.address).await.id;
+    let port = service.address.port();
     let group = stage.control.put_group("web", &quick()).await.unwrap();
     assert_eq!(stage.change("RegisterTargets", &group, &id, Some(port)).await.status, 200);
     let not_in_use = ("unused".to_owned(), "Target.NotInUse".to_owned());
@@ -119,7 +123,8 @@ async fn stopped_instances_get_nothing_and_terminated_ones_drain_and_are_gone() 
         Stage::with(Settings { pending: Duration::ZERO, stopping: Duration::ZERO, ..Settings::default() })
             .await;
     let service = Service::start([127, 0, 0, 1]).await;
-    let (id, port) = (stage.instance(service.address).await.id, service.address.port());
+    let id = stage.instance(service.address).await.id;
+    let port = service.address.port();
     let (group, _) = stage.group("web", quick()).await;
     stage.change("RegisterTargets", &group, &id, Some(port)).await;
     stage.wait_for_state(&group, &id, port, "healthy").await;

@@ -72,7 +72,8 @@ fn thresholds_count_checks_in_a_row() {
 #[test]
 fn a_drain_lasts_until_the_last_request_has_ended() {
     let mut group = group(&[1]);
-    let (first, second) = (group.pick().unwrap(), group.pick().unwrap());
+    let first = group.pick().unwrap();
+    let second = group.pick().unwrap();
     assert!(group.deregister(&target(1)).is_some());
     assert!(group.deregister(&target(1)).is_none(), "leaving twice started a second delay");
     assert!(group.pick().is_none(), "a draining target was picked");

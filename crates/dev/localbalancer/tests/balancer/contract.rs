@@ -39,7 +39,8 @@ impl Fixture for World {
     }
 
     async fn begin_request(&self, target: &Target) {
-        let (backend, address) = (self.backend(target), self.server.data_address());
+        let backend = self.backend(target);
+        let address = self.server.data_address();
         let before = backend.requests();
         *self.held.lock().unwrap() = Some(tokio::spawn(support::get(address, "/hold")));
         support::wait_for("the request to arrive", || async { backend.requests() == before + 1 }).await;

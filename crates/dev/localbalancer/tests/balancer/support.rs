@@ -127,7 +127,8 @@ impl Backend {
             gate: Arc::new(Semaphore::new(0)),
         });
         let killed = CancellationToken::new();
-        let (state, stop) = (shared.clone(), killed.clone());
+        let state = shared.clone();
+        let stop = killed.clone();
         tokio::spawn(killed.clone().run_until_cancelled_owned(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();

@@ -16,9 +16,6 @@ const TURNS: usize = 40;
 const MESSAGES: usize = 2000;
 
 /// Lists are whole and true, messages arrive, and each host has time for all that it does before the next one's head start is over.
-///
-/// # Errors
-/// In words, how it ended instead.
 pub(super) fn ends(table: &mut Table, from: &[LocalId; MOST]) -> Result<(), String> {
     let mut locals = *from;
     let hosts = table.scenario.hosts;
@@ -76,7 +73,7 @@ fn missing(table: &Table, locals: &[LocalId]) -> Result<(), String> {
     let alive = || locals.iter().map(|id| table.local(*id)).filter(|local| !local.is_terminated);
     let holds: Vec<(usize, Vec<FormingHold>)> =
         alive().map(|local| (local.host, local.former.holds())).collect();
-    let lost = |name: &model::HostId| alive().any(|local| 0 < local.disk && self::name(local.host) == *name);
+    let lost = |name: &model::HostId| alive().any(|local| local.disk > 0 && self::name(local.host) == *name);
     let is_named = holds.iter().flat_map(|(_, holds)| holds).any(|hold| match hold {
         FormingHold::DuplicateHost { host, .. } | FormingHold::Disagrees { host, .. } => lost(host),
         _ => false,

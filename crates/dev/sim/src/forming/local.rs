@@ -101,7 +101,8 @@ fn identity(host: HostNo, disk: u8) -> Identity {
 
 fn listing(host: HostNo, terminated: bool) -> Listing {
     let last = u8::try_from(host + 1).unwrap_or(u8::MAX);
-    let (address, launched) = (([10, 0, 0, last], 7000).into(), u64::from(last));
+    let address = ([10, 0, 0, last], 7000).into();
+    let launched = u64::from(last);
     Listing { host: name(host), address, zone: None, launched, terminated }
 }
 

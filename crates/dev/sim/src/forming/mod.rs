@@ -66,7 +66,9 @@ pub(crate) fn check(options: &Options) -> ExitCode {
         println!("sim: forming: there is no such scenario");
         return ExitCode::FAILURE;
     }
-    let (next, states, is_well) = (AtomicUsize::new(0), AtomicUsize::new(0), AtomicBool::new(true));
+    let next = AtomicUsize::new(0);
+    let states = AtomicUsize::new(0);
+    let is_well = AtomicBool::new(true);
     let look = || {
         while let Some((scenario, is_drawn)) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
             let explored = options.look(scenario, *is_drawn);
@@ -83,7 +85,8 @@ pub(crate) fn check(options: &Options) -> ExitCode {
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| (0..cores).for_each(|_| drop(scope.spawn(look))));
-    let (states, is_well) = (states.into_inner(), is_well.into_inner());
+    let states = states.into_inner();
+    let is_well = is_well.into_inner();
     let verdict = if is_well { "two groups only where no rule prevents them" } else { "not as it should be" };
     println!("sim: forming: {states} states, {verdict}, {} s", began.elapsed().as_secs());
     if is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -87,7 +87,8 @@ impl Search {
         let root = Action { host: 0, happens: Happens::Late, cut: 0 };
         self.seen.insert(print(&first));
         self.before.push((0, root));
-        let (mut depth, mut ends) = (0, Ends::Whole);
+        let mut depth = 0;
+        let mut ends = Ends::Whole;
         while let Some((place, events, state)) = next.pop_front() {
             depth = events;
             if self.is_beyond(&state) {
@@ -171,7 +172,7 @@ impl Search {
             happens.extend(self.listings(host, dead));
             if traits.is_running {
                 happens.push(Happens::Started);
-                happens.extend((0 < state.left.failures).then_some(Happens::NotStarted));
+                happens.extend((state.left.failures > 0).then_some(Happens::NotStarted));
             }
             for happens in happens {
                 self.offer(state, host, happens, &mut actions);
@@ -181,11 +182,11 @@ impl Search {
                 (scenario.emptied, state.left.emptied, host, Happens::Emptied),
                 (scenario.terminated, state.left.terminated, host, Happens::Terminated),
             ] {
-                if 0 < left && fault.at & (1 << at) != 0 {
+                if left > 0 && fault.at & (1 << at) != 0 {
                     actions.push(Action { host: no(host), happens, cut: 0 });
                 }
             }
-            if 0 < state.left.set_aside && scenario.set_aside.at & (1 << host) != 0 {
+            if state.left.set_aside > 0 && scenario.set_aside.at & (1 << host) != 0 {
                 let aside = super::local::hosts_of(dead).map(Happens::SetAside).collect::<Vec<_>>();
                 aside.into_iter().for_each(|happens| self.offer(state, host, happens, &mut actions));
             }
@@ -197,7 +198,8 @@ impl Search {
     fn has_majority(&self, state: &State, group: u32) -> bool {
         let hosts = &state.locals[..self.table.scenario.hosts];
         let voted = hosts.iter().flat_map(|id| &self.table.traits(*id).voted).filter(|(of, _)| *of == group);
-        let (mut have, mut voters) = (0, 0);
+        let mut have = 0;
+        let mut voters = 0;
         voted.for_each(|(_, count)| (have, voters) = (have + 1, *count));
         voters < 2 * have
     }
@@ -208,7 +210,7 @@ impl Search {
         if is_pure(&afters, state.locals[host]) && happens != Happens::Started {
             return;
         }
-        let may_crash = 0 < state.left.crashes && self.table.scenario.crashes.at & (1 << host) != 0;
+        let may_crash = state.left.crashes > 0 && self.table.scenario.crashes.at & (1 << host) != 0;
         let count = if may_crash { afters.len() } else { afters.len().min(1) };
         actions.extend((0..count).map(|cut| Action { host: no(host), happens, cut: no(cut) }));
     }
@@ -292,7 +294,7 @@ impl Search {
         state.letters.retain(|letter| table.receiver(*letter) != changed || !table.is_stale(local, *letter));
         let is_done = |host: HostNo| {
             let traits = table.traits(state.locals[host]);
-            let may_be_emptied = 0 < left.emptied && table.scenario.emptied.at & (1 << host) != 0;
+            let may_be_emptied = left.emptied > 0 && table.scenario.emptied.at & (1 << host) != 0;
             traits.is_terminated || (traits.is_member && !may_be_emptied)
         };
         let done: Vec<bool> = (0..table.scenario.hosts).map(is_done).collect();
@@ -309,14 +311,14 @@ impl Left {
             Happens::NotStarted => &mut self.failures,
             Happens::SetAside(_) => &mut self.set_aside,
             Happens::Arrives(_) | Happens::Late | Happens::Listed { .. } | Happens::Started => {
-                if 0 < action.cut {
+                if action.cut > 0 {
                     self.crashes = self.crashes.saturating_sub(1);
                 }
                 return self;
             }
         };
         *fault = fault.saturating_sub(1);
-        if 0 < action.cut {
+        if action.cut > 0 {
             self.crashes = self.crashes.saturating_sub(1);
         }
         self
@@ -352,7 +354,8 @@ fn lists(scenario: &Scenario, host: HostNo) -> Vec<u8> {
 
 /// Two states with one print are taken for one; at 128 bits that does not happen.
 fn print(state: &State) -> u128 {
-    let (mut low, mut high) = (0x9e37_79b9_7f4a_7c15_u64, 0xd1b5_4a32_d192_ed03_u64);
+    let mut low = 0x9e37_79b9_7f4a_7c15_u64;
+    let mut high = 0xd1b5_4a32_d192_ed03_u64;
     let mut mix = |number: u64| {
         low = (low ^ number).wrapping_mul(0xff51_afd7_ed55_8ccd);
         low ^= low >> 32;

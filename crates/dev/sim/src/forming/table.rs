@@ -156,10 +156,11 @@ impl Table {
         if let Some(known) = self.stale.get(&(id, letter)) {
             return *known;
         }
-        let (local, body) = (&self.locals[id as usize], &self.letters[letter as usize].body);
+        let local = &self.locals[id as usize];
+        let body = &self.letters[letter as usize].body;
         let is_stale = match body {
             _ if self.scenario.is_planted
-                || 0 < self.scenario.emptied.count
+                || self.scenario.emptied.count > 0
                 || local.stored != *local.former.record() =>
             {
                 false
@@ -201,7 +202,7 @@ impl Table {
         self.traits.push(Traits {
             voted,
             group: group.filter(|_| !local.is_terminated),
-            is_in_two: !local.is_terminated && 1 < groups.len(),
+            is_in_two: !local.is_terminated && groups.len() > 1,
             is_terminated: local.is_terminated,
             is_member: matches!(local.stored.standing, FormingState::Member { .. })
                 && local.stored == *local.former.record(),

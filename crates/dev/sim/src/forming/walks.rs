@@ -44,7 +44,7 @@ pub(super) fn walk(scenario: Scenario, is_full: bool) -> Explored {
 /// One of the kinds first, then one of them: else the many messages would leave no room for what is rare.
 fn draw(chance: &mut Chance, actions: &[Action]) -> Option<Action> {
     let kind = |action: &Action| match action.happens {
-        _ if 0 < action.cut => 3,
+        _ if action.cut > 0 => 3,
         Happens::Arrives(_) => 0,
         Happens::Late | Happens::Started => 1,
         Happens::Listed { .. } => 2,

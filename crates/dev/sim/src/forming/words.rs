@@ -51,7 +51,7 @@ pub(super) fn story(search: &mut Search, path: &[Action]) -> Vec<Step> {
         if let Some(became) = became(&before, after, &mut names) {
             text.push_str(&format!(", and {became}"));
         }
-        if 0 < action.cut {
+        if action.cut > 0 {
             text.push_str(", and crashes before it does more");
         }
         steps.push(Step(text));
@@ -112,7 +112,8 @@ fn arrives(letter: &Letter, names: &mut Names) -> String {
 
 /// What a host has become.
 fn became(before: &Local, after: &Local, names: &mut Names) -> Option<String> {
-    let (was, is) = (&before.former.record().standing, &after.former.record().standing);
+    let was = &before.former.record().standing;
+    let is = &after.former.record().standing;
     if was == is || after.is_terminated {
         return None;
     }

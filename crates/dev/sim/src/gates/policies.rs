@@ -29,7 +29,7 @@ fn gate(chance: &mut Chance, name: &str) -> Gate {
         name: name.into(),
         at: *chance.pick(&[GatePoint::Start, GatePoint::Wave, GatePoint::Done]),
         approvals,
-        self_approval: 0 < approvals && chance.one_in(4),
+        self_approval: approvals > 0 && chance.one_in(4),
         window: has_window.then(|| Window { open: vec![source_seed(chance)], ..Window::default() }),
     }
 }

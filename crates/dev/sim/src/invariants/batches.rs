@@ -115,7 +115,7 @@ impl Batches {
         self.look(world, front);
         let releases: BTreeSet<_> =
             world.instances(front).filter_map(|one| Some(&world.keeper(one).process()?.release)).collect();
-        if 1 < releases.len() {
+        if releases.len() > 1 {
             return Err((
                 "batches",
                 format!("a change has ended on {front}, and its instances run {releases:?}"),

@@ -24,7 +24,7 @@ impl Intent {
         let mut began = events.filter(|event| matches!(event.kind, EventKind::RolloutBegan { .. }));
         let began = began.find_map(|event| event.service.clone());
         if let Act::Ask { service, by, request } = act
-            && LEVEL_3 <= before.level
+            && before.level >= LEVEL_3
         {
             let is_outdated =
                 by.basis.zip(self.began.get(service)).is_some_and(|(basis, began)| basis.revision < *began);

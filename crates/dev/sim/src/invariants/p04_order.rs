@@ -73,7 +73,7 @@ pub(crate) fn ends(
     let target = world.target(spot);
     // Asked at the end of the soak, the balancer still told of the time before the host had left: nobody could know better.
     let told_of = world.at.saturating_sub(balancer.stale + 2 * world.scenario.noise.call);
-    if 0 < balancer.stale && told_of <= target.left {
+    if balancer.stale > 0 && told_of <= target.left {
         return Ok(());
     }
     let first = target.first_in_service;

@@ -8,7 +8,7 @@ use crate::{coverage::Exception, world::World};
 /// Whether a canary wave has soaked; or nobody who was there at the push is left.
 fn may_take(rollout: &Rollout) -> bool {
     let changed = rollout.parts.values().any(|part| part.state == PartState::Changed);
-    let soaked = 1 < rollout.waves || rollout.waves == 1 && rollout.wave_soaked;
+    let soaked = rollout.waves > 1 || rollout.waves == 1 && rollout.wave_soaked;
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
 }
 

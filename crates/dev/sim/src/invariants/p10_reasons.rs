@@ -113,7 +113,9 @@ impl Waits {
     }
 
     fn look(&mut self, world: &World, before: &Service, service: &Service, rollout: &Rollout) -> Verdict {
-        let (at, paused, id) = (world.at, rollout.paused.is_some(), rollout.id);
+        let at = world.at;
+        let paused = rollout.paused.is_some();
+        let id = rollout.id;
         let then = before.rollouts.get(&id).map(|then| &then.phase);
         if rollout.phase == RolloutPhase::Staging {
             if then != Some(&RolloutPhase::Staging) {

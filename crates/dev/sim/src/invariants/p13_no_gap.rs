@@ -15,7 +15,7 @@ use crate::{
 /// The balancer still tells of the time before `at`: no host could know better.
 fn is_untold(world: &World, spot: Spot, at: u64) -> bool {
     let stale = world.balancers[spot.service].stale;
-    0 < stale && world.at <= at + stale + 3 * world.scenario.noise.call
+    stale > 0 && world.at <= at + stale + 3 * world.scenario.noise.call
 }
 
 /// A target is about to be deregistered.

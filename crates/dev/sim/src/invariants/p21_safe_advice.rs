@@ -18,7 +18,8 @@ pub(crate) fn runs(world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
 }
 
 pub(crate) fn program_starts(world: &World, release: &Release, task: Task) -> Verdict {
-    let (storage, reached) = (&world.storage, world.storage.data.generation());
+    let storage = &world.storage;
+    let reached = world.storage.data.generation();
     let is_due = world.scenario.has_contract(reached) && !storage.data.contracted.contains(&reached);
     let problem = match task {
         _ if storage.is_restoring => "starts during a restore",

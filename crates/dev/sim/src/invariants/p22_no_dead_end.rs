@@ -24,7 +24,7 @@ pub(crate) fn is_back(world: &World, holds: &[Hold]) -> bool {
 }
 
 pub(crate) fn is_overdue(world: &World) -> bool {
-    MAX_COMMANDS < world.on_call.commands || world.scenario.ends() + MAX_TIME < world.at
+    world.on_call.commands > MAX_COMMANDS || world.scenario.ends() + MAX_TIME < world.at
 }
 
 pub(crate) fn refused_without_hint(remedy: &Remedy, refusal: &Refusal) -> Verdict {

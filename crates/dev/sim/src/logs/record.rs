@@ -119,7 +119,8 @@ fn select(logs: impl Iterator<Item = Log>) -> Vec<Log> {
 
 /// Describes an entry's effects without names and numbers, so that similar entries compare equal.
 fn behaviours(applied: &Applied<'_>) -> Vec<String> {
-    let (act, events) = (&applied.entry.command.act, applied.events());
+    let act = &applied.entry.command.act;
+    let events = applied.events();
     let events: BTreeSet<_> = events.iter().map(|event| variants::of(&event.kind)).collect();
     let results = match (act, applied.reply) {
         (Act::Plan { steps, .. }, Reply::Planned(results)) => {
@@ -165,7 +166,7 @@ fn situation(fleet: &Fleet, service: &Service) -> String {
     let flags = [
         active.paused.is_some(),
         active.joint.is_empty(),
-        active.gating.started || 0 < active.waves,
+        active.gating.started || active.waves > 0,
         active.downtime.stopped,
         service.migration_lock.is_some(),
         service.policy.is_gated() || fleet.freeze.is_some(),

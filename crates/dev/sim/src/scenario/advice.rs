@@ -56,11 +56,12 @@ impl Build {
 impl Scenario {
     pub(crate) fn with_advice(seed: u64) -> Self {
         let chance = &mut Chance::new(seed, 21);
-        let (hosts, count) = (*chance.pick(&[1, 1, 2, 2, 3]), *chance.pick(&[1, 1, 2]));
+        let hosts = *chance.pick(&[1, 1, 2, 2, 3]);
+        let count = *chance.pick(&[1, 1, 2]);
         let backups = chance.below(6);
         let backup_hosts = (0..count)
             .flat_map(|service| [(0, service), (1, service)])
-            .filter(|place| 1 < backups || (backups == 1 && *place == (0, 0)))
+            .filter(|place| backups > 1 || (backups == 1 && *place == (0, 0)))
             .collect();
         let mut scenario = Self {
             seed,
@@ -103,7 +104,7 @@ impl Scenario {
 
     /// Whether the releases of this generation have `bin/contract`.
     pub(crate) fn has_contract(&self, generation: u32) -> bool {
-        1 < generation && Chance::new(self.seed, 2100 + u64::from(generation)).one_in(2)
+        generation > 1 && Chance::new(self.seed, 2100 + u64::from(generation)).one_in(2)
     }
 }
 
@@ -119,7 +120,7 @@ fn service(chance: &mut Chance, number: ServiceNo, hosts: usize) -> Service {
     let policy = &mut service.policies[0];
     (policy.soak, policy.wave_soak) = (policy.soak / 4, policy.wave_soak / 4);
     (policy.migrate, policy.downtime) = (MigratePer::Fleet, chance.one_in(6));
-    policy.schema_of = NAMES[0].parse().ok().filter(|_| 0 < number);
+    policy.schema_of = NAMES[0].parse().ok().filter(|_| number > 0);
     let wait = ContractAfter::Wait(Duration::from_secs(*chance.pick(&[0, 20])));
     policy.contract_after = if chance.one_in(3) { ContractAfter::Manual } else { wait };
     service
@@ -127,7 +128,8 @@ fn service(chance: &mut Chance, number: ServiceNo, hosts: usize) -> Service {
 
 fn incident(chance: &mut Chance, scenario: &Scenario, is_first: bool) -> Vec<Item> {
     let service = chance.index(scenario.services.len());
-    let (build, only) = (Build::draw(chance, scenario), chance.one_in(5).then_some(service));
+    let build = Build::draw(chance, scenario);
+    let only = chance.one_in(5).then_some(service);
     let push = Item::Incident(Incident::Push { build, only, downtime: chance.one_in(5) });
     let typo =
         Item::Incident(Incident::WrongVariable { service, length: Length(*chance.pick(&[5000, 20_000])) });

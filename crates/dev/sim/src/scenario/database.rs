@@ -63,7 +63,8 @@ fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
     }
     scenario.items.retain(|(_, item)| !matches!(item, Item::Deploy { .. }));
     let services: Vec<ServiceNo> = (0..scenario.services.len()).collect();
-    let (service, host) = (chance.index(services.len()), chance.index(scenario.hosts));
+    let service = chance.index(services.len());
+    let host = chance.index(scenario.hosts);
     let (before, after) = match chance.below(4) {
         0 => (
             services
@@ -88,7 +89,8 @@ fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
 
 /// A release has the same schema and migration in every service, but may be ill in only one.
 fn releases(chance: &mut Chance, scenario: &mut Scenario) {
-    let (has_schema, mut generation) = (!chance.one_in(4), u32::from(chance.one_in(2)));
+    let has_schema = !chance.one_in(4);
+    let mut generation = u32::from(chance.one_in(2));
     for number in 0..RELEASES.len() {
         let sound = Migration { takes: Length(*chance.pick(&[0, 500, 5000])), code: 0, only: None };
         let migration = scenario.services[0].releases[number].migration.or(chance.one_in(2).then_some(sound));
@@ -97,7 +99,7 @@ fn releases(chance: &mut Chance, scenario: &mut Scenario) {
         for service in &mut scenario.services {
             let release = &mut service.releases[number];
             (release.migration, release.schema) =
-                (migration, (has_schema && 0 < generation).then_some(schema));
+                (migration, (has_schema && generation > 0).then_some(schema));
             release.ill.take_if(|_| chance.one_in(3));
         }
         generation += u32::from(!chance.one_in(3));
@@ -110,7 +112,7 @@ fn policies(chance: &mut Chance, scenario: &mut Scenario) {
     for (number, service) in scenario.services.iter_mut().enumerate() {
         for policy in &mut service.policies {
             policy.downtime = chance.one_in(5);
-            policy.schema_of = NAMES[0].parse().ok().filter(|_| 0 < number);
+            policy.schema_of = NAMES[0].parse().ok().filter(|_| number > 0);
             let wait = ContractAfter::Wait(Duration::from_secs(*chance.pick(&[0, 0, 10, 90])));
             policy.contract_after = if chance.one_in(5) { ContractAfter::Manual } else { wait };
             if policy.downtime || !may_migrate_per_host {
@@ -123,12 +125,15 @@ fn policies(chance: &mut Chance, scenario: &mut Scenario) {
 /// Replaces the later pushes by a series in the order of generations, with more requests and faults around each.
 fn items(chance: &mut Chance, scenario: &mut Scenario) {
     scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
-    let (count, apart) = (scenario.services.len(), *chance.pick(&[15_000, 40_000, 80_000]));
+    let count = scenario.services.len();
+    let apart = *chance.pick(&[15_000, 40_000, 80_000]);
     let mut at = FIRST_PUSH + 10_000;
     for release in 1..=1 + chance.index(4) {
         at += chance.below(apart);
-        let (service, host) = (chance.index(count), chance.index(scenario.hosts));
-        let (order, downtime) = ((0..count).map(|it| (service + it) % count), chance.one_in(3));
+        let service = chance.index(count);
+        let host = chance.index(scenario.hosts);
+        let order = (0..count).map(|it| (service + it) % count);
+        let downtime = chance.one_in(3);
         let order: Vec<ServiceNo> = order.filter(|it| *it == service || !chance.one_in(8)).collect();
         for services in order.chunks(if chance.one_in(3) { 1 } else { count }) {
             scenario.items.push((

@@ -263,7 +263,8 @@ fn incidents(chance: &mut Chance, scenario: &Scenario) -> Vec<(u64, Item)> {
         3 => (0..2).map(|_| Item::DrainHost { host: chance.index(scenario.hosts) }).collect(),
         _ => Vec::new(),
     };
-    let (mut at, apart) = (FIRST_PUSH + chance.below(60_000), *chance.pick(&[100, 5000, 30_000]));
+    let mut at = FIRST_PUSH + chance.below(60_000);
+    let apart = *chance.pick(&[100, 5000, 30_000]);
     let timed = series.into_iter().map(|item| {
         at += 1 + chance.below(apart);
         (at, item)
@@ -377,7 +378,7 @@ fn of_the_network(chance: &mut Chance, hosts: usize, host: HostNo, length: Lengt
         2 => Item::Mute { host, length },
         3 => Item::Apart { one: host, other: chance.index(hosts), length },
         4 => Item::Laggard { host, length },
-        6 if 1 < hosts => {
+        6 if hosts > 1 => {
             let side = chance.between(1, (1 << hosts.min(15)) - 2);
             Item::Split { side: u16::try_from(side).unwrap_or(1), length }
         }

@@ -27,7 +27,8 @@ impl Scenario {
                 release.ill.take_if(|_| chance.one_in(2));
             }
         }
-        let (end, apart) = (chance.between(60_000, 200_000), *chance.pick(&[6000, 12_000, 30_000]));
+        let end = chance.between(60_000, 200_000);
+        let apart = *chance.pick(&[6000, 12_000, 30_000]);
         let mut at = FIRST_PUSH + 2000;
         while at < end {
             at += chance.below(apart);
@@ -47,7 +48,8 @@ impl Scenario {
 
     /// Adds requests in quick succession, so that each one meets the rollout of the one before.
     fn add_incident(&mut self, chance: &mut Chance, end: u64) {
-        let (mut at, apart) = (chance.between(20_000, end + 30_000), *chance.pick(&[500, 4000, 20_000]));
+        let mut at = chance.between(20_000, end + 30_000);
+        let apart = *chance.pick(&[500, 4000, 20_000]);
         for _ in 0..chance.between(1, 5) {
             at += chance.below(apart);
             self.items.push((

@@ -7,11 +7,13 @@ pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
     if !chance.one_in(4) {
         return;
     }
-    let (count, end) = (scenario.services.len(), scenario.ends().max(30_000));
+    let count = scenario.services.len();
+    let end = scenario.ends().max(30_000);
     for _ in 0..chance.between(1, 6) {
         let first = chance.index(count);
         let services = (0..if chance.one_in(2) { count } else { 1 }).map(|it| (first + it) % count).collect();
-        let (stage, wrong) = (chance.one_in(4), chance.one_in(3));
+        let stage = chance.one_in(4);
+        let wrong = chance.one_in(3);
         scenario.items.push((chance.between(1500, end), Item::Secrets { services, stage, wrong }));
     }
     for _ in 0..if chance.one_in(2) { chance.between(1, 4) } else { 0 } {

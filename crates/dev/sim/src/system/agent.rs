@@ -52,7 +52,8 @@ impl World {
         if node.agent.is_some() || is_broken {
             return;
         }
-        let (level, names) = (self.scenario.systems[node.running].level, &self.scenario.services);
+        let level = self.scenario.systems[node.running].level;
+        let names = &self.scenario.services;
         self.events += 1;
         self.nodes[host].agent = Some(Agent {
             run: self.events,
@@ -134,7 +135,8 @@ impl World {
     pub(super) fn send_assignment(&mut self, host: HostNo) {
         let is_behind = |agent: &Agent| agent.is_enrolled && agent.assignment.revision < self.fleet.revision;
         if self.nodes[host].agent.as_ref().is_some_and(is_behind) && self.reaches_leader(host) {
-            let (assignment, latency) = (self.fleet.assignment(&self.cluster.names[host]), self.latency());
+            let assignment = self.fleet.assignment(&self.cluster.names[host]);
+            let latency = self.latency();
             self.later_in_run(host, latency, move |world| world.assign(host, assignment));
         }
     }
@@ -173,7 +175,8 @@ impl World {
             self.verify(system)
                 .map_or_else(Verdict::Refused, |()| Verdict::Ready { system: system.to_string() })
         });
-        let (id, takes) = (release.id.clone(), self.latency());
+        let id = release.id.clone();
+        let takes = self.latency();
         self.later_in_run(host, takes, move |world| {
             world.update_agent(host, |agent| drop(agent.verdicts.insert(id, verdict)));
         });
@@ -256,7 +259,8 @@ impl World {
             }
             Effect::Witness(fence, step) => self.ask_witness(host, fence, step),
             Effect::Report(report) => {
-                let (name, service) = (self.cluster.names[host].clone(), self.system.clone());
+                let name = self.cluster.names[host].clone();
+                let service = self.system.clone();
                 let act = Act::Report { host: name, service, report: Report::System(report) };
                 self.propose(host, act, move |world, is_accepted| {
                     world.update_agent(host, |agent| agent.machine.answered(is_accepted));
@@ -266,7 +270,8 @@ impl World {
     }
 
     fn prepare(&mut self, host: HostNo, goal: Goal) -> Result<Option<Plan>, String> {
-        let (is_script, running) = (self.scenario.kind == Kind::Script, self.nodes[host].running);
+        let is_script = self.scenario.kind == Kind::Script;
+        let running = self.nodes[host].running;
         let (method, new) = match goal {
             Goal::Reboot(Reboot::IfNeeded) if !self.needs_reboot(host, running) => return Ok(None),
             Goal::Reboot(_) => (Method::Reboot, String::new()),
@@ -305,9 +310,10 @@ impl World {
     }
 
     fn ask_witness(&mut self, host: HostNo, fence: Fence, step: u32) {
-        let (result, takes) = (self.witness(host), self.latency());
+        let result = self.witness(host);
+        let takes = self.latency();
         let node = &mut self.nodes[host];
-        node.history.is_ambiguous |= 1000 < takes || self.at < node.cut_off_until;
+        node.history.is_ambiguous |= takes > 1000 || self.at < node.cut_off_until;
         if result.is_ok() {
             node.history.witnessed = Some(node.running);
         }

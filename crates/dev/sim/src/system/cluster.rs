@@ -97,7 +97,8 @@ impl World {
         answered: impl FnOnce(&mut Self, bool) + 'static,
     ) {
         let run = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
-        let (sender, is_sent) = (run(self), self.reaches_leader(host));
+        let sender = run(self);
+        let is_sent = self.reaches_leader(host);
         let takes = if is_sent { self.latency() } else { TICK / 2 };
         self.later(takes, move |world| {
             let is_alive = run(world) == sender;
@@ -142,7 +143,8 @@ impl World {
     }
 
     fn plan(&mut self) {
-        let (now, leads) = (Timestamp(self.at), self.leader().is_some());
+        let now = Timestamp(self.at);
+        let leads = self.leader().is_some();
         let poll = self.poll_sources().unwrap_or(At::MAX);
         let Cluster { names, voters, leader, wake, .. } = &mut self.cluster;
         *wake = 0;

@@ -36,11 +36,13 @@ impl World {
             }
         }
         for _ in 0..16 {
-            let (after, action) = (self.chance.below(NOISY_FOR / 2), Action::draw(&mut self.chance));
+            let after = self.chance.below(NOISY_FOR / 2);
+            let action = Action::draw(&mut self.chance);
             self.later(after, move |world| world.act_on_gates(action));
         }
         for _ in 0..self.chance.below(6) {
-            let (after, action) = (self.chance.below(NOISY_FOR), Action::draw_incident(&mut self.chance));
+            let after = self.chance.below(NOISY_FOR);
+            let action = Action::draw_incident(&mut self.chance);
             self.later(after, move |world| world.act_on_gates(action));
         }
         self.later(NOISY_FOR, |world| world.gates.iter_mut().for_each(|gates| gates.sources.is_calm = true));

@@ -136,7 +136,8 @@ impl World {
             _ => (),
         }
         // The two units start in either order.
-        let (guard, agent) = (self.chance.below(300), self.chance.below(300));
+        let guard = self.chance.below(300);
+        let agent = self.chance.below(300);
         self.later_in_boot(host, guard, move |world| world.start_guard(host));
         self.later_in_boot(host, agent, move |world| world.start_agent(host));
     }

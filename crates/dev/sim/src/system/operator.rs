@@ -116,7 +116,8 @@ impl World {
     }
 
     fn draw_request(&mut self) {
-        let (system, service) = (self.system.clone(), self.chance.pick(&self.scenario.services).clone());
+        let system = self.system.clone();
+        let service = self.chance.pick(&self.scenario.services).clone();
         let host = self.chance.pick(&self.cluster.names).clone();
         match self.chance.below(24) {
             0..=4 => self.push_system(),
@@ -314,7 +315,8 @@ impl World {
 
     fn is_at_rest(&self) -> bool {
         let rests = |host: HostNo| {
-            let (node, record) = (&self.nodes[host], self.fleet.hosts.get(&self.cluster.names[host]));
+            let node = &self.nodes[host];
+            let record = self.fleet.hosts.get(&self.cluster.names[host]);
             let mut services = record.iter().flat_map(|record| record.services.values());
             self.is_connected(host)
                 && self.flaw(host).is_none()

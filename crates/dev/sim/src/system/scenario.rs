@@ -165,9 +165,10 @@ impl Scenario {
             Wrong,
         ];
         let flaw = chance.per_mille(400).then(|| *chance.pick(&flaws));
-        let (next, last) = (self.systems.len(), self.systems[self.systems.len() - 1]);
+        let next = self.systems.len();
+        let last = self.systems[self.systems.len() - 1];
         let kernel = if flaw == Some(Panics) || chance.one_in(4) { next } else { 0 };
-        let is_newer = chance.one_in(2) || NEW_IMAGE + 1 < next && SUPPORTED_LEVEL < last.level;
+        let is_newer = chance.one_in(2) || next > NEW_IMAGE + 1 && last.level > SUPPORTED_LEVEL;
         self.systems.push(System { flaw, kernel, level: SUPPORTED_LEVEL + u32::from(is_newer) });
         next
     }

@@ -58,7 +58,8 @@ impl Service {
             status: None,
             unheard: false,
         });
-        let (change, migration) = (self.observations, self.migration.clone());
+        let change = self.observations;
+        let migration = self.migration.clone();
         Observation { change, process, migration, fence: self.fence, instances: Vec::new(), beside: None }
     }
 
@@ -130,7 +131,8 @@ impl World {
         let due = driver.machine.deadline().map(|due| self.at + due.0.saturating_sub(now.0));
         let due = due.filter(|due| *due < driver.wake || driver.wake <= self.at);
         driver.wake = due.unwrap_or(driver.wake);
-        let (name, status) = (&self.scenario.services[service], driver.machine.status());
+        let name = &self.scenario.services[service];
+        let status = driver.machine.status();
         if let Some(known) = agent.statuses.get_mut(name).filter(|known| **known != status) {
             known.clone_from(&status);
             self.tell(|| format!("h{host} service {service}: {status:?}"));
@@ -158,7 +160,8 @@ impl World {
     }
 
     fn call(&mut self, host: HostNo, service: ServiceNo, effect: Effect) -> Option<Event> {
-        let (at, is_healthy) = (self.at, self.is_healthy(host, service));
+        let at = self.at;
+        let is_healthy = self.is_healthy(host, service);
         let here = &mut self.nodes[host].services[service];
         Some(match effect {
             Effect::Persist(ledger) => {
@@ -214,7 +217,8 @@ impl World {
     }
 
     fn report(&mut self, host: HostNo, service: ServiceNo, id: ReportId, report: Report) {
-        let (name, began) = (self.scenario.services[service].clone(), self.at);
+        let name = self.scenario.services[service].clone();
+        let began = self.at;
         let act = Act::Report { host: self.cluster.names[host].clone(), service: name, report };
         self.propose(host, act, move |world, is_accepted| {
             let answer = if is_accepted { Answer::Accepted } else { Answer::Refused(String::new()) };

@@ -157,7 +157,7 @@ impl World {
         if here.agent.is_some() || !here.power || here.terminated {
             return;
         }
-        if 0 < here.full {
+        if here.full > 0 {
             // It ends at once, and is started again.
             return self.later(2000, Happening::Start { host });
         }
@@ -212,7 +212,7 @@ impl World {
         let declares =
             self.scenario.services.iter().zip(&self.services).enumerate().map(|(service, (spec, name))| {
                 let declaration = Declaration {
-                    port: if 0 < odd[service] { 81 } else { 80 },
+                    port: if odd[service] > 0 { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
                     balancer: spec.headful.then(|| {
                         if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }.into()
@@ -262,7 +262,8 @@ impl World {
     }
 
     pub(super) fn answered(&mut self, letter: usize, run: u64) {
-        let (host, of) = (self.letters[letter].host, self.letters[letter].of);
+        let host = self.letters[letter].host;
+        let of = self.letters[letter].of;
         if self.letters[letter].done || self.hosts[host].runs != run {
             return;
         }

@@ -154,7 +154,8 @@ impl World {
     }
 
     fn noted(&mut self, spot: Spot) {
-        let (at, now) = (self.at, self.standing(spot));
+        let at = self.at;
+        let now = self.standing(spot);
         let target = self.target_mut(spot);
         if now == TargetHealth::InService {
             target.in_service_since.get_or_insert(at);

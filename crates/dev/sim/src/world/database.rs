@@ -76,7 +76,8 @@ impl World {
         let round = self.at / ROUND;
         for service in 0..self.services.len() {
             let Some(known) = self.known(service) else { continue };
-            let (mut requests, mut is_blocked) = (Vec::new(), false);
+            let mut requests = Vec::new();
+            let mut is_blocked = false;
             for hold in self.holds(service) {
                 is_blocked |= hold.rollout == known.active && needs_operator(&hold.why);
                 match &hold.why {

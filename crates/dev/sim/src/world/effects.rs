@@ -57,7 +57,7 @@ impl World {
                 self.answer(from, 1, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, .. } => {
-                let after = if 0 < self.hosts[host].store_slow { SLOW.1 } else { self.way() };
+                let after = if self.hosts[host].store_slow > 0 { SLOW.1 } else { self.way() };
                 let result = self.stage(host, service, &release);
                 self.answer(from, after, Event::StageEnded { ticket, result });
             }
@@ -100,7 +100,7 @@ impl World {
     }
 
     fn probe(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
-        let result = if 0 < self.hosts[from.spot.host].unasked[from.spot.service] {
+        let result = if self.hosts[from.spot.host].unasked[from.spot.service] > 0 {
             Err(ProbeError::NotRun("ask the service: no such program".to_owned()))
         } else if spots.iter().all(|spot| self.serves(*spot)) {
             Ok(())
@@ -114,11 +114,11 @@ impl World {
     fn query_standing(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
         let back = self.way();
         let balancer = &self.balancers[from.spot.service];
-        let (after, result) = if 0 < balancer.throttled {
+        let (after, result) = if balancer.throttled > 0 {
             (back, Err(fault(FaultKind::Throttled, "slow down")))
-        } else if 0 < balancer.slow && self.chance.one_in(2) {
+        } else if balancer.slow > 0 && self.chance.one_in(2) {
             (BALANCER_LIMIT, Err(fault(FaultKind::Transient, "no answer within 10 s")))
-        } else if 0 < balancer.slow {
+        } else if balancer.slow > 0 {
             (SLOW.0, Ok(self.says_of(spots)))
         } else {
             (back, Ok(self.says_of(spots)))
@@ -143,11 +143,11 @@ impl World {
         };
         let back = self.way();
         let balancer = &self.balancers[from.spot.service];
-        if 0 < balancer.throttled {
+        if balancer.throttled > 0 {
             return self.answer(from, back, event(Err(fault(FaultKind::Throttled, "slow down"))));
         }
-        let lost = 0 < balancer.answers_lost;
-        if 0 < balancer.slow && self.chance.one_in(3) {
+        let lost = balancer.answers_lost > 0;
+        if balancer.slow > 0 && self.chance.one_in(3) {
             return self.answer(from, BALANCER_LIMIT, event(Err(fault(FaultKind::Transient, "no answer"))));
         }
         for &spot in spots {

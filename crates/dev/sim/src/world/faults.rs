@@ -23,7 +23,7 @@ impl World {
             return self.armed.push((number, self.at + AMID));
         }
         let lasts = item.lasts();
-        if 0 < lasts {
+        if lasts > 0 {
             self.later(lasts, Happening::Over(number));
         }
         match item {
@@ -157,7 +157,8 @@ impl World {
             Item::Killed { service, host } => {
                 let spot = self.hit(host, service);
                 if let Some(process) = self.keeper(spot).process() {
-                    let (pid, release) = (process.pid, process.release.clone());
+                    let pid = process.pid;
+                    let release = process.release.clone();
                     self.killed.insert((service, release));
                     self.ends_unasked(spot, pid, Exit::Signal(9));
                 }
@@ -362,7 +363,7 @@ impl World {
             (here.frozen, here.stopped, here.doom) = (0, 0, None);
             here.behind = None;
             here.unasked.fill(0);
-            let odd = here.odd.iter().any(|odd| 0 < *odd);
+            let odd = here.odd.iter().any(|odd| *odd > 0);
             here.odd.fill(0);
             self.power_back(host);
             if odd {
@@ -384,7 +385,7 @@ impl World {
         if self.at < here.disturbed + SERVES_AGAIN {
             return self.later(SERVES_AGAIN, Happening::Serves { host, boot });
         }
-        if here.boots != boot || !here.power || here.agent.is_none() || here.frozen != 0 || 0 < here.full {
+        if here.boots != boot || !here.power || here.agent.is_none() || here.frozen != 0 || here.full > 0 {
             return;
         }
         self.watch(|invariants, world| invariants.serves_again(world, host));

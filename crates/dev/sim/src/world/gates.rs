@@ -57,7 +57,8 @@ impl World {
 
     /// Returns when the leader has to poll again.
     pub(super) fn poll_sources(&mut self, place: usize, fleet: &Fleet) -> Option<At> {
-        let (sources, leader) = (&mut self.gates.as_mut()?.sources, &mut self.leaders[place]);
+        let sources = &mut self.gates.as_mut()?.sources;
+        let leader = &mut self.leaders[place];
         sources.is_calm = self.settling;
         leader.moment = Moment { reign: leader.reign, at: self.at, revision: fleet.revision };
         sources.poll(fleet, &mut leader.sightings, self.hosts[leader.host].clock, leader.moment)

@@ -284,7 +284,8 @@ impl World {
     pub(super) fn terminate(&mut self, spot: Spot, grace: u64) {
         let Runs::Running(process) = &mut self.keeper_mut(spot).runs else { return };
         process.stopping = true;
-        let (pid, release) = (process.pid, process.release.clone());
+        let pid = process.pid;
+        let release = process.release.clone();
         self.users_see(spot);
         let after = if self.traits(spot.service, &release).deaf { grace + 1 } else { OBEYS.min(grace + 1) };
         self.told(|| format!("{spot}: pid {pid} is told to stop"));
@@ -298,7 +299,8 @@ impl World {
             self.keeper_news(spot);
         }
         let keeper = self.keeper_mut(spot);
-        let (waiting, observed) = (std::mem::take(&mut keeper.waiting), self.observed(spot));
+        let waiting = std::mem::take(&mut keeper.waiting);
+        let observed = self.observed(spot);
         for (ticket, run) in waiting {
             if self.instances(spot).any(|one| self.keeper(one).waiting.contains(&(ticket, run))) {
                 continue;
@@ -340,7 +342,9 @@ impl World {
             return;
         }
         migration.end = Some(exit);
-        let (release, task, fence) = (migration.release.clone(), migration.task, migration.fence);
+        let release = migration.release.clone();
+        let task = migration.task;
+        let fence = migration.fence;
         if well && self.scenario.has_advice {
             self.storage.succeed(&self.traits(spot.service, &release).release(), task, fence);
         }

@@ -206,7 +206,7 @@ impl World {
         let now = clock(self, leader);
         let Some(leader) = self.leaders.last_mut() else { return };
         let quiet =
-            !leader.sightings.heard(&name) || Duration::from_secs(2) < leader.sightings.quiet_for(&name, now);
+            !leader.sightings.heard(&name) || leader.sightings.quiet_for(&name, now) > Duration::from_secs(2);
         leader.sightings.hear(&name, now);
         if quiet && !leader.planned {
             leader.planned = true;
@@ -238,7 +238,8 @@ impl World {
         leader.holds = plan.holds.iter().map(|(hold, _)| hold.clone()).collect();
         leader.successors = plan.successors;
         let wake = plan.wake.map(|wake| self.hosts[host].clock.when(wake));
-        let (at, acts) = (self.at, plan.acts);
+        let at = self.at;
+        let acts = plan.acts;
         let leader = &mut self.leaders[place];
         let too_soon = |act: &Act| match act {
             Act::Plan { service, planned_at, .. } => leader
@@ -256,7 +257,7 @@ impl World {
             let name = hold_word(&self.leaders[place].holds[number].why);
             self.coverage.met(Group::Hold, name);
         }
-        self.leaders[place].is_backing_off = pauses.is_some() && 1 < self.scenario.sharing(0).len();
+        self.leaders[place].is_backing_off = pauses.is_some() && self.scenario.sharing(0).len() > 1;
         self.watch(|invariants, world| invariants.planned(world, &world.leaders[place], &fleet));
         if busy {
             let after = self.message();

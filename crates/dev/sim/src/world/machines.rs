@@ -110,7 +110,7 @@ impl World {
         self.coverage.met(Group::Effect, effect_word(&effect));
         match effect {
             Effect::Persist(ledger) => {
-                if 0 < self.hosts[host].full {
+                if self.hosts[host].full > 0 {
                     // What cannot be written down is not done: the agent ends.
                     self.kill_agent(host);
                     return self.later(2000, Happening::Start { host });
@@ -149,7 +149,8 @@ impl World {
     }
 
     fn report(&self, host: HostNo, service: ServiceNo, report: Report) -> Act {
-        let (host, service) = (self.hosts[host].name.clone(), self.services[service].clone());
+        let host = self.hosts[host].name.clone();
+        let service = self.services[service].clone();
         Act::Report { host, service, report }
     }
 

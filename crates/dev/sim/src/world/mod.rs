@@ -245,7 +245,7 @@ impl World {
             self.free.push(slot);
             self.happen(happening);
             events += 1;
-            if EVENTS_LIMIT < events {
+            if events > EVENTS_LIMIT {
                 self.break_promise("liveness", "it goes in circles".into());
             }
         }

@@ -44,7 +44,7 @@ impl Network {
     pub(crate) fn carries(&self, from: HostNo, to: HostNo) -> bool {
         let zero = |times: Option<&u32>| times.copied().unwrap_or_default() == 0;
         let on = |side: u16, host: HostNo| side >> (host % 16) & 1;
-        let apart = |(side, times): (&u16, &u32)| 0 < *times && on(*side, from) != on(*side, to);
+        let apart = |(side, times): (&u16, &u32)| *times > 0 && on(*side, from) != on(*side, to);
         from == to
             || zero(self.mute.get(&from))
                 && zero(self.deaf.get(&to))

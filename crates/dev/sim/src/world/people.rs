@@ -142,7 +142,8 @@ impl World {
     }
 
     pub(super) fn drain_host(&mut self, host: HostNo) {
-        let (host, services) = (self.hosts[host].name.clone(), self.services.iter().cloned().collect());
+        let host = self.hosts[host].name.clone();
+        let services = self.services.iter().cloned().collect();
         self.somebody(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
     }
 

@@ -84,7 +84,7 @@ impl World {
     pub(super) fn hit(&mut self, host: HostNo, service: ServiceNo) -> Spot {
         let front = self.front(host, service);
         let instances: Vec<_> = self.instances(front).collect();
-        if 1 < instances.len() {
+        if instances.len() > 1 {
             return *self.chance.pick(&instances);
         }
         if self.ledger(front).other().is_some() && self.chance.one_in(2) { front.other() } else { front }

@@ -21,7 +21,7 @@ impl World {
         release: &Release,
     ) -> Result<(), ObservedFault> {
         let here = &mut self.hosts[host];
-        if 0 < here.store_empty || 0 < here.full {
+        if here.store_empty > 0 || here.full > 0 {
             let text = format!("stage {}: not found", release.id);
             return Err(ObservedFault { kind: FaultKind::Transient, text });
         }

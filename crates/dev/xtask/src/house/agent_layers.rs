@@ -79,7 +79,8 @@ fn root_imports(text: &str) -> Vec<(usize, &str)> {
 
 /// The text from the start of each item of a group. `group` begins after the opening brace.
 fn group_items(group: &str) -> Vec<&str> {
-    let (mut items, mut depth) = (vec![group], 0);
+    let mut items = vec![group];
+    let mut depth = 0;
     for (at, character) in group.char_indices() {
         match character {
             '{' => depth += 1,

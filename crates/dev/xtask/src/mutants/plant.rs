@@ -39,10 +39,12 @@ pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
     }
     places.sort_by_key(|(place, _)| place.start);
     for pair in places.windows(2) {
-        let (one, other) = (pair[0].1[0].0, pair[1].1[0].0);
+        let one = pair[0].1[0].0;
+        let other = pair[1].1[0].0;
         ensure!(pair[0].0.end <= pair[1].0.start, "{one} and {other} overlap, and are not at the same place");
     }
-    let (mut planted, mut done) = (String::new(), 0);
+    let mut planted = String::new();
+    let mut done = 0;
     for (place, bugs) in places {
         planted.push_str(&text[done..place.start]);
         planted.push_str(&switched(&text[place.clone()], &bugs)?);
@@ -124,14 +126,16 @@ mod tests {
     use super::*;
 
     fn edit(find: &str, plant: &str) -> Edit {
-        let (find, plant) = (find.to_owned(), Some(plant.to_owned()));
+        let find = find.to_owned();
+        let plant = Some(plant.to_owned());
         Edit { file: "a.rs".to_owned(), find, after: None, nth: None, plant, text: None }
     }
 
     #[test]
     fn an_expression_and_a_statement_get_a_switch() {
         let text = "fn a() { b(1 < 2); c(); }";
-        let (one, other) = (edit("1 < 2", "true"), edit("c();", "d();"));
+        let one = edit("1 < 2", "true");
+        let other = edit("c();", "d();");
         let planted = plant(text, &[("x", &one), ("y", &other)]).unwrap();
         assert_eq!(
             planted,
@@ -142,7 +146,8 @@ mod tests {
 
     #[test]
     fn bugs_at_one_place_exclude_each_other() {
-        let (one, other) = (edit("1 < 2", "true"), edit("1 < 2", "false"));
+        let one = edit("1 < 2", "true");
+        let other = edit("1 < 2", "false");
         let planted = plant("a(1 < 2)", &[("x", &one), ("y", &other)]).unwrap();
         assert_eq!(
             planted,
@@ -164,7 +169,8 @@ mod tests {
 
     #[test]
     fn places_that_overlap_are_refused() {
-        let (one, other) = (edit("1 < 2", "true"), edit("2 < 3", "true"));
+        let one = edit("1 < 2", "true");
+        let other = edit("2 < 3", "true");
         let error = plant("1 < 2 < 3", &[("x", &one), ("y", &other)]).unwrap_err();
         assert!(format!("{error:#}").contains("x and y overlap"), "{error:#}");
     }

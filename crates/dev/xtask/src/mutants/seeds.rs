@@ -50,7 +50,7 @@ fn run(binary: &Path, world: &str, name: &str, from: u64, seeds: u64) -> Result<
     let mut child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
     let began = Instant::now();
     while child.try_wait().with_context(|| format!("wait for {}", binary.display()))?.is_none() {
-        if LONGEST < began.elapsed() {
+        if began.elapsed() > LONGEST {
             child.kill().with_context(|| format!("end {}", binary.display()))?;
             bail!("{name} goes in circles: no answer within {} s", LONGEST.as_secs());
         }

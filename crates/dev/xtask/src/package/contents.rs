@@ -72,7 +72,8 @@ fn gather_for_hosts(root: &Path, built: &Built, packaged: &Path) -> Result<()> {
 
 /// All files below a folder, as seen from there, in the order of their names.
 pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
-    let (mut found, mut folders) = (Vec::new(), vec![folder.to_owned()]);
+    let mut found = Vec::new();
+    let mut folders = vec![folder.to_owned()];
     while let Some(next) = folders.pop() {
         for entry in fs::read_dir(&next).with_context(|| format!("list {}", next.display()))? {
             let path = entry.with_context(|| format!("list {}", next.display()))?.path();

@@ -117,7 +117,8 @@ mod tests {
         use std::os::unix::fs::MetadataExt as _;
 
         let folder = tempfile::tempdir().unwrap();
-        let (from, long_name) = (folder.path().join("from"), "a".repeat(120));
+        let from = folder.path().join("from");
+        let long_name = "a".repeat(120);
         let files = [("program", 0o700, 0o755), (&*long_name, 0o600, 0o644)];
         fs::create_dir_all(from.join("bin")).unwrap();
         for (name, mode, _) in files {

@@ -49,7 +49,8 @@ pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Vec<Found>> {
     let root = work.folder.join("applied");
     copy(shell, &root)?;
     thread::scope(|scope| {
-        let (root, moto) = (&root, &moto);
+        let root = &root;
+        let moto = &moto;
         let applies =
             EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, work, moto, root, example)));
         applies.into_iter().map(|apply| apply.join().expect("it does not panic")).collect()

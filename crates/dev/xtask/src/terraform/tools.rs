@@ -40,7 +40,8 @@ impl Terraform {
     /// Looks for both, and installs what is missing, in `folder`.
     pub(super) fn ready(shell: &Shell, folder: &Path) -> Result<Self> {
         let installed = folder.join("conda");
-        let (here, mirror) = (find_program("terraform".as_ref()), find_mirror(&places())?);
+        let here = find_program("terraform".as_ref());
+        let mirror = find_mirror(&places())?;
         if (here.is_none() || mirror.is_none())
             && find_program(installed.join("bin/terraform").as_ref()).is_none()
         {
@@ -125,7 +126,7 @@ fn find_program(program: &OsStr) -> Option<(PathBuf, Version)> {
     let output = quiet(program.as_ref()).args(["version", "-json"]).output().ok()?;
     let said: Said = serde_json::from_slice(&output.stdout).ok()?;
     let version = Version::parse(&said.terraform_version)?;
-    (OLDEST <= version).then(|| (program.into(), version))
+    (version >= OLDEST).then(|| (program.into(), version))
 }
 
 /// Folders in which providers may be: the one that the environment names, or those where Terraform looks by itself, and a usual one.
@@ -169,7 +170,7 @@ fn newest(mirror: &Path) -> Option<Version> {
             None => entry.path().join(&platform).is_dir().then(|| Version::parse(&name))?,
         }
     });
-    versions.filter(|version| OLDEST_PROVIDER <= *version).max()
+    versions.filter(|version| *version >= OLDEST_PROVIDER).max()
 }
 
 /// This machine, as Terraform names it.

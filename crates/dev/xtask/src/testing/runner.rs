@@ -223,10 +223,11 @@ fn summarise(mut attempts: Vec<Attempt>, selected: usize, mut notes: Vec<String>
     let failures: Vec<&Attempt> = attempts.iter().filter(|attempt| !attempt.passed).collect();
     let skip = |attempt: &Attempt| Some(format!("{SKIPPED}{}: {}", attempt.test.id(), attempt.skipped()?));
     let skips: Vec<String> = attempts.iter().filter(|attempt| attempt.passed).filter_map(skip).collect();
-    let (failed, skipped) = (failures.len(), skips.len());
+    let failed = failures.len();
+    let skipped = skips.len();
     let counts =
         format!("tests: {} passed, {failed} failed, {skipped} skipped", attempts.len() - failed - skipped);
-    if 0 < failed {
+    if failed > 0 {
         let mut report: Vec<String> = failures.iter().map(|attempt| attempt.report()).collect();
         report.extend(notes);
         report.extend(failures.iter().map(|attempt| format!("failed: {}", attempt.test.id())));
@@ -242,7 +243,7 @@ fn summarise(mut attempts: Vec<Attempt>, selected: usize, mut notes: Vec<String>
     }
     notes.extend(skips);
     attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.took));
-    let slowest = attempts.iter().take(SLOWEST_SHOWN).filter(|attempt| 0 < attempt.took.as_secs());
+    let slowest = attempts.iter().take(SLOWEST_SHOWN).filter(|attempt| attempt.took.as_secs() > 0);
     notes.extend(slowest.map(|it| format!("slow: {:.1} s {}", it.took.as_secs_f64(), it.test.id())));
     notes.push(counts);
     StepResult::Passed { notes }

@@ -93,7 +93,8 @@ fn missing<'t>(
 
 /// The functions that have a test attribute, with their lines.
 fn tests_in(text: &str) -> Vec<(usize, &str)> {
-    let (mut tests, mut is_test) = (Vec::new(), false);
+    let mut tests = Vec::new();
+    let mut is_test = false;
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         is_test |= line == "#[test]" || line.starts_with("#[tokio::test");
         let function = line.trim_start_matches("async ").strip_prefix("fn ");

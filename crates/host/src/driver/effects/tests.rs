@@ -21,7 +21,8 @@ fn world(
     readiness: Readiness,
     prober: Option<(FakeProber, ProbeSpec)>,
 ) -> (World, FakeStore, FakeSupervisor) {
-    let (store, supervisor) = (FakeStore::new(3), FakeSupervisor::new());
+    let store = FakeStore::new(3);
+    let supervisor = FakeSupervisor::new();
     let world = World {
         address: ([127, 0, 0, 1], 8080).into(),
         balancer: None,
@@ -62,7 +63,8 @@ async fn start(world: &World) {
 
 #[tokio::test]
 async fn a_service_is_not_healthy_before_it_reports_ready() {
-    let (prober, spec) = (FakeProber::new(), ProbeSpec::Tcp { timeout: Duration::from_secs(1) });
+    let prober = FakeProber::new();
+    let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
     let (world, _, supervisor) = world(Readiness::Notify, Some((prober.clone(), spec)));
     prober.pass(world.address);
     start(&world).await;
@@ -195,7 +197,8 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     let file = ports::supervisor::EnvironmentFile { path: dir.path().join("env"), optional: false };
     std::fs::write(&file.path, "TOKEN=made-up-token").unwrap();
     let programs = Programs { environment_files: vec![file], ..Programs::default() };
-    let (prober, spec) = (FakeProber::new(), ProbeSpec::Tcp { timeout: Duration::from_secs(1) });
+    let prober = FakeProber::new();
+    let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
     let (world, _, supervisor) = world(Readiness::Notify, Some((prober.clone(), spec)));
     let world = World { programs, ..world };
     start(&world).await;

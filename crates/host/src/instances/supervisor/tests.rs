@@ -110,7 +110,7 @@ async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
         let agent = world.agent(3);
         let seen = agent.observe().await.unwrap();
         assert_eq!(runs(&seen), (done < 3).then_some(("a", 1)), "after {done} of 3");
-        if 0 < done && done < 3 {
+        if done > 0 && done < 3 {
             for (revision, release) in [(2, "a"), (2, "b")] {
                 let refused = agent.start(&launch(revision, release)).await.unwrap_err();
                 assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused}");

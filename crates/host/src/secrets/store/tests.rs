@@ -32,7 +32,8 @@ fn all_text(store: &Store) -> String {
 #[test]
 fn a_version_is_written_only_when_complete_and_keeps_every_character() {
     let dir = tempfile::tempdir().unwrap();
-    let (store, odd) = (Store(dir.path().join("secrets")), " a\\\n\"b\" $c `d` 'e' #f\r\n\u{feff}\\");
+    let store = Store(dir.path().join("secrets"));
+    let odd = " a\\\n\"b\" $c `d` 'e' #f\r\n\u{feff}\\";
     let wanted = assigned(5, &[("A", 1), ("B", 2)]);
     store.receive(batch(1, &[("A", odd)]), NOW).unwrap();
     assert_eq!(store.assemble(&wanted, true), Held::default());
@@ -47,7 +48,8 @@ fn a_version_is_written_only_when_complete_and_keeps_every_character() {
 fn old_and_unclaimed_values_are_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store(dir.path().join("secrets"));
-    let (old, new) = (assigned(5, &[("A", 1), ("B", 1)]), assigned(9, &[("A", 2), ("B", 1)]));
+    let old = assigned(5, &[("A", 1), ("B", 1)]);
+    let new = assigned(9, &[("A", 2), ("B", 1)]);
     store.receive(batch(1, &[("A", "old-a"), ("B", "kept-b")]), NOW).unwrap();
     let _ = store.assemble(&old, true);
     store.receive(batch(2, &[("A", "new-a")]), NOW).unwrap();

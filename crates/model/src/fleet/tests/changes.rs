@@ -51,7 +51,8 @@ fn a_change_begins_only_with_its_own_grant_and_only_once() {
 #[test]
 fn a_change_ends_once_and_frees_the_slot() {
     let mut lab = granted();
-    let (rollout, fence) = (lab.active(), lab.fence(1));
+    let rollout = lab.active();
+    let fence = lab.fence(1);
     lab.moves(1, &[Draining, Stopping, Starting, Probing, Joining, Soaking]);
     lab.changes(1);
     assert_refused(&lab.report(1, Report::Changed { fence }), "outdated");
@@ -66,7 +67,8 @@ fn a_change_ends_once_and_frees_the_slot() {
 #[test]
 fn a_fault_of_the_surroundings_gives_the_host_its_turn_again() {
     let mut lab = granted();
-    let (rollout, fence) = (lab.active(), lab.fence(1));
+    let rollout = lab.active();
+    let fence = lab.fence(1);
     lab.begins(1);
     lab.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
     assert_eq!(lab.part(rollout, 1), PartState::Changing);
@@ -84,7 +86,8 @@ fn a_fault_of_the_surroundings_gives_the_host_its_turn_again() {
 #[test]
 fn a_host_that_gave_up_before_it_stopped_anything_serves_what_it_had() {
     let mut lab = granted();
-    let (rollout, fence) = (lab.active(), lab.fence(1));
+    let rollout = lab.active();
+    let fence = lab.fence(1);
     lab.moves(1, &[Draining, Aborting]);
     assert_eq!(lab.here(1).availability, Availability::Out);
     assert_eq!(lab.report(1, Report::Abandoned { fence, reason: "drain".into() }), Reply::Done);
@@ -143,7 +146,8 @@ fn a_host_that_goes_back_for_its_surroundings_and_is_stuck_holds_the_rollout_and
     // The previous release may fail too, which must not count against the new one.
     for back in [Cause::Surroundings, Cause::Release] {
         let mut lab = granted();
-        let (rollout, fence) = (lab.active(), lab.fence(1));
+        let rollout = lab.active();
+        let fence = lab.fence(1);
         lab.begins(1);
         lab.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
         lab.stuck(1, back);

@@ -223,7 +223,8 @@ fn database_acts() -> Vec<Act> {
 }
 
 fn every_step() -> Vec<Step> {
-    let (rollout, host) = (RolloutId(30), h(1));
+    let rollout = RolloutId(30);
+    let host = h(1);
     vec![
         Step::EndStaging { rollout, dropped: vec![h(2)] },
         Step::Halt { rollout, why: Halt::NotStaged { hosts: vec![(h(2), "no space".into())] } },
@@ -317,7 +318,9 @@ fn every_report(fence: Fence) -> Vec<Report> {
         reports.push(Report::Moved { fence, from: PhaseKind::Granted, to, reason: None });
     }
     for availability in [Availability::In, Availability::Out, Availability::Unknown] {
-        let (cause, reason, tail) = (Cause::Release, reason.clone(), "log".into());
+        let cause = Cause::Release;
+        let reason = reason.clone();
+        let tail = "log".into();
         reports.push(Report::Availability { availability, cause, reason, tail, of: None });
     }
     let ends = [

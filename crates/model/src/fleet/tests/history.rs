@@ -57,7 +57,7 @@ fn write(level: u32) -> (String, Fleet) {
     RECORD.take();
     let mut lab = rich();
     lab.apply(Act::RaiseLevel { level });
-    if crate::fleet::LEVEL_3 <= level {
+    if level >= crate::fleet::LEVEL_3 {
         // The outbox records the end of a rollout only while it has a target.
         lab.apply(super::outbox::subscribe("early"));
     }

@@ -295,7 +295,8 @@ impl Lab {
     /// Moves the host's change through these phases.
     pub(super) fn moves(&mut self, host: u32, phases: &[PhaseKind]) {
         for &to in phases {
-            let (fence, from) = (self.fence(host), self.here(host).change.as_ref().unwrap().phase);
+            let fence = self.fence(host);
+            let from = self.here(host).change.as_ref().unwrap().phase;
             let reply = self.report(host, Report::Moved { fence, from, to, reason: None });
             assert_eq!(reply, Reply::Done, "h{host} from {from} to {to}");
         }
@@ -348,7 +349,8 @@ impl Lab {
             let open = |part: &Part| part.state == PartState::Pending;
             let parts = &self.rollout(rollout).parts;
             let Some((host, part)) = parts.iter().find(|(_, part)| open(part)) else { break };
-            let (host, wave) = (host.clone(), part.wave);
+            let host = host.clone();
+            let wave = part.wave;
             let number: u32 = host.as_str()[1..].parse().unwrap();
             if wave.is_none() {
                 if !self.rollout(rollout).wave_soaked {

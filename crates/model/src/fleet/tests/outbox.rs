@@ -48,7 +48,8 @@ pub(super) fn every_act() -> Vec<Act> {
 
 #[test]
 fn it_needs_level_3_and_the_leader_and_changes_no_service() {
-    let (mut old, mut new) = (Lab::serving(2), Lab::newest(2));
+    let mut old = Lab::serving(2);
+    let mut new = Lab::newest(2);
     let before = new.fleet.clone();
     for act in every_act() {
         assert_refused(&old.apply(act.clone()), "not now");

@@ -31,7 +31,8 @@ fn mid_rollout() -> Lab {
 #[test]
 fn revisions_and_fences_are_newer_than_any_that_the_lost_majority_can_have_used() {
     let mut lab = mid_rollout();
-    let (revision, old) = (lab.fleet.revision, lab.fence(1));
+    let revision = lab.fleet.revision;
+    let old = lab.fence(1);
     rebuilt(&mut lab);
     assert!(revision.0 + 100_000 <= lab.fleet.revision.0, "{revision} {}", lab.fleet.revision);
     assert_eq!(lab.fleet.incarnation, Incarnation(1).next(5));
@@ -80,7 +81,8 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
         let mut lab = Lab::serving(3);
         let last = lab.fleet.revision;
         let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(1), by: by("a half") };
-        let (newest, gone) = (Incarnation(1), BTreeSet::new());
+        let newest = Incarnation(1);
+        let gone = BTreeSet::new();
         lab.fleet.rebuild(RebuildParams { from, newest, drawn, gone, at: WallTime(2000) });
         for host in 1..=3 {
             lab.availability(host, Availability::In, Cause::Surroundings);
@@ -91,7 +93,8 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
         lab
     });
     let [theirs, mut ours] = halves;
-    let (other, old) = (theirs.fence(1), ours.fence(1));
+    let other = theirs.fence(1);
+    let old = ours.fence(1);
     assert_eq!(other.revision, old.revision, "both count on from the same revision");
     assert!(old < other, "{old} {other}");
 

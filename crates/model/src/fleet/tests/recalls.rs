@@ -21,12 +21,14 @@ fn a_grant_is_taken_back_when_another_host_falls_out() {
     ];
     for (what, falls) in table {
         let mut lab = granted();
-        let (rollout, fence) = (lab.active(), lab.fence(2));
+        let rollout = lab.active();
+        let fence = lab.fence(2);
         falls(&mut lab);
         assert!(lab.here(1).change.is_some(), "{what}: the older grant stays");
         assert_eq!(lab.here(2).change, None, "{what}");
         assert_eq!(lab.part(rollout, 2), PartState::Pending, "{what}");
-        let (from, to) = (PhaseKind::Granted, PhaseKind::Draining);
+        let from = PhaseKind::Granted;
+        let to = PhaseKind::Draining;
         assert_refused(&lab.report(2, Report::Moved { fence, from, to, reason: None }), "outdated");
     }
 }

@@ -53,7 +53,8 @@ fn what_is_known_already_is_not_told_again() {
 fn troubles_of_staging_are_kept_up_to_a_limit() {
     let mut lab = Lab::bare(1);
     for n in 10..30 {
-        let (release, reason) = (id(&format!("r{n}")), "no space".to_owned());
+        let release = id(&format!("r{n}"));
+        let reason = "no space".to_owned();
         lab.report(1, Report::NotStaged { release, reason });
     }
     let kept: Vec<_> = lab.here(1).stage_trouble.keys().map(ToString::to_string).collect();

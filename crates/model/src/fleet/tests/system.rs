@@ -100,7 +100,8 @@ fn granted(lab: &mut Lab) -> Vec<u32> {
 
 fn keep(lab: &mut Lab, host: u32) {
     let here = lab.fleet.hosts[&h(host)].system().unwrap();
-    let (fence, before) = (here.change.as_ref().unwrap().fence, here.system_state().unwrap().clone());
+    let fence = here.change.as_ref().unwrap().fence;
+    let before = here.system_state().unwrap().clone();
     let state = SystemState {
         current: here.change.as_ref().unwrap().to.clone(),
         fallback_level: Some(SUPPORTED_LEVEL),
@@ -237,7 +238,8 @@ fn a_system_that_works_on_none_of_its_hosts_is_not_tolerated() {
     lab.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
     assert_eq!(granted(&mut lab), [1]);
     let state = lab.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
-    let (fence, end) = (lab.fence(1), End::Failed(failure(Cause::Release)));
+    let fence = lab.fence(1);
+    let end = End::Failed(failure(Cause::Release));
     lab.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
     assert!(lab.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
 }

@@ -78,7 +78,7 @@ fn a_younger_host_asks_everybody_when_the_older_ones_had_their_turns() {
         let _ = h3.handle(response_from(older, no_group()), at(1));
     }
     assert!(asked(&h3.handle(Event::DeadlinePassed, at(79_999))).len() < 5);
-    assert!(25 < asked(&h3.handle(Event::DeadlinePassed, at(80_099))).len());
+    assert!(asked(&h3.handle(Event::DeadlinePassed, at(80_099))).len() > 25);
 }
 
 #[test]
@@ -228,7 +228,8 @@ fn late_and_foreign_answers_change_nothing() {
 #[test]
 fn no_host_becomes_a_member_of_another_group_than_the_one_it_began() {
     let all = roster(1, "h1 h2 h3");
-    let (mine, other) = (all.cluster.clone(), cluster("c9"));
+    let mine = all.cluster.clone();
+    let other = cluster("c9");
     let refused = format!("refuse(this host has not started cluster {other})");
     for record in [
         standing(1, FormingState::Initialising(all.clone())),

@@ -78,7 +78,9 @@ pub(super) enum End {
 impl World {
     pub(super) fn new(scenario: Scenario, seed: u64) -> Self {
         let rng = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
-        let (nodes, mail, rosters) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let nodes = Vec::new();
+        let mail = Vec::new();
+        let rosters = BTreeMap::new();
         let disorder = FaultRates::default();
         let mut world = Self { scenario, nodes, mail, rosters, now: 0, rng, disorder, faults_stopped: false };
         world.disorder = FaultRates {
@@ -178,7 +180,8 @@ impl World {
             return;
         }
         let index = self.below(self.mail.len());
-        let (from, to) = (self.mail[index].from, self.mail[index].to);
+        let from = self.mail[index].from;
+        let to = self.mail[index].to;
         if self.below(10) < self.disorder.held_back[from * 8 + to] {
             return;
         }

@@ -253,8 +253,11 @@ mod tests {
 
     #[test]
     fn an_agent_that_is_started_anew_knows_what_the_one_before_knew_of_freezes() {
-        let (now, over) = (Timestamp(1_000), Timestamp(1_000) + LIMIT);
-        let (never, once, too_often) = (resumed(0), resumed(1), resumed(MAX_EXTENSIONS + 1));
+        let now = Timestamp(1_000);
+        let over = Timestamp(1_000) + LIMIT;
+        let never = resumed(0);
+        let once = resumed(1);
+        let too_often = resumed(MAX_EXTENSIONS + 1);
         assert_eq!(never.attribute(Cause::Release, LIMIT, now), Cause::Release);
         assert!(
             once.in_grace_period(LIMIT, now) && !once.in_grace_period(LIMIT, over),

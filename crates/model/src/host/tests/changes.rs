@@ -290,7 +290,7 @@ fn what_nobody_has_seen_of_a_soak_is_not_written_down_as_soaked() {
     world.unhealthy_until = world.now + secs(4);
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
     let served = world.now.since(world.unhealthy_until);
-    assert!(secs(20) <= served + Duration::from_millis(100), "in service for {served:?}");
+    assert!(served + Duration::from_millis(100) >= secs(20), "in service for {served:?}");
     assert_eq!(world.running(), Some("b"));
 }
 
@@ -310,7 +310,7 @@ fn a_soak_on_a_host_that_was_frozen_has_its_length_too() {
     world.unhealthy_until = world.now + secs(20);
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
     let served = world.now.since(world.unhealthy_until);
-    assert!(secs(20) <= served + Duration::from_millis(100), "in service for {served:?}");
+    assert!(served + Duration::from_millis(100) >= secs(20), "in service for {served:?}");
 }
 
 #[test]

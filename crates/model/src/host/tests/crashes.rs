@@ -26,7 +26,7 @@ fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, u
         world
     };
     let effects = run(None).effects;
-    assert!(12 < effects, "only {effects} effects: this is no run");
+    assert!(effects > 12, "only {effects} effects: this is no run");
     for at in 0..effects {
         check(&run(Some(at)), at);
     }
@@ -45,7 +45,7 @@ fn a_good_change_ends_well_wherever_the_agent_is_killed() {
                 0,
                 "crash before effect {at}"
             );
-            assert!(1 <= world.report_count("changed"), "crash before effect {at}");
+            assert!(world.report_count("changed") >= 1, "crash before effect {at}");
         });
     }
 }
@@ -65,8 +65,8 @@ fn a_bad_change_goes_back_wherever_the_agent_is_killed() {
             let starts = (count(world, "start a"), count(world, "start b"));
             assert_eq!(starts, (1, 1), "crash before effect {at}: {:?}", world.acts);
             assert_eq!(world.report_count("stuck"), 0, "crash before effect {at}");
-            assert!(1 <= world.report_count("failed"), "crash before effect {at}");
-            assert!(1 <= world.report_count("reverted"), "crash before effect {at}");
+            assert!(world.report_count("failed") >= 1, "crash before effect {at}");
+            assert!(world.report_count("reverted") >= 1, "crash before effect {at}");
         });
     }
 }
@@ -206,7 +206,7 @@ fn a_stuck_host_stays_stuck_and_recovers_wherever_the_agent_is_killed() {
         world.crash_at = crash_at;
         world.change(Some("a"), Some("b")).run(secs(200));
         assert!(
-            1 <= world.report_count("stuck"),
+            world.report_count("stuck") >= 1,
             "crash before effect {crash_at:?}: {:?}",
             world.report_names()
         );

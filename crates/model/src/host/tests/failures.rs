@@ -222,7 +222,7 @@ fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
     );
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Stuck);
-    assert!(0 < sighting.restarts, "the keeper goes on starting it");
+    assert!(sighting.restarts > 0, "the keeper goes on starting it");
     world.set_behaviour("a", GOOD);
     world.exit_now();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for.unwrap_or_default();

@@ -161,7 +161,7 @@ fn a_soak_that_stands_still_loses_nothing_when_its_host_is_frozen_again() {
     assert_changed(&world, "frozen again before it was well");
     let lasted = world.now.since(thawed);
     assert!(
-        secs(50) <= lasted && lasted < secs(58),
+        lasted >= secs(50) && lasted < secs(58),
         "ill for 3 s, and 50 s of its soak were left: {lasted:?}"
     );
 }

@@ -132,7 +132,8 @@ fn a_release_that_is_bad_is_still_found_out_after_a_freeze() {
 #[test]
 fn a_soak_goes_on_where_it_was_however_often_its_host_stalls() {
     let mut world = run_to(PhaseKind::Soaking, GOOD);
-    let (mut awake, mut said) = (secs(0), String::new());
+    let mut awake = secs(0);
+    let mut said = String::new();
     while world.host.ledger().change.is_some() {
         // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the balancer twice a second.
         assert!(awake < secs(15), "it soaks for ever: {said}");
@@ -172,7 +173,8 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
         for restarts in [false, true] {
             let mut world = run_to(phase, b);
             world.drain = secs(100_000);
-            let (from, mut round) = (world.now, 0_u32);
+            let from = world.now;
+            let mut round = 0_u32;
             while world.host.sighting(world.now).phase == phase {
                 round += 1;
                 assert!(round < 60, "{phase:?}: it waits for ever: {:?}", world.host.sighting(world.now));
@@ -183,7 +185,7 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
                     world.run(Duration::from_millis(100));
                 }
             }
-            assert!(secs(60) <= world.now.since(from), "{phase:?}: it had no time");
+            assert!(world.now.since(from) >= secs(60), "{phase:?}: it had no time");
             if phase != PhaseKind::Draining {
                 assert_eq!(failure_cause(&world), Cause::Surroundings, "{phase:?}");
             }

@@ -73,7 +73,8 @@ fn a_process_that_ended_is_not_up_and_says_how() {
 #[test]
 fn a_service_that_is_asked_says_whether_it_is_ready_and_every_instance_is_seen() {
     let mut world = serving(Setup { notifies_ready: true, instances: 3, ..HEADFUL }, Some("a"));
-    let (first, mut second) = (world.process.clone(), world.process.clone());
+    let first = world.process.clone();
+    let mut second = world.process.clone();
     if let Process::Running { pid, ready, status, .. } = &mut second {
         (*pid, *ready, *status) = (77, false, Some("warming up".to_owned()));
     }

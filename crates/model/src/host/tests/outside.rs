@@ -123,7 +123,7 @@ impl World {
 
     fn stage(&mut self, release: Release) -> Result<(), ObservedFault> {
         self.acts.push(format!("stage {}", release.id));
-        if 0 < self.stage_faults {
+        if self.stage_faults > 0 {
             self.stage_faults -= 1;
             let text = format!("fetch: no route {}", self.stage_faults / 2);
             return Err(ObservedFault { kind: FaultKind::Transient, text });
@@ -210,7 +210,7 @@ impl World {
 
     fn start_migration(&mut self, fence: Fence, id: ReleaseId) -> Result<(), Denied> {
         self.denial("migrate")?;
-        if 0 < self.migrations_forgotten {
+        if self.migrations_forgotten > 0 {
             self.migrations_forgotten -= 1;
             return Ok(());
         }

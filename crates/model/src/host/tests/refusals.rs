@@ -50,7 +50,8 @@ fn a_keeper_that_is_away_for_a_moment_fails_nothing() {
 
 #[test]
 fn what_cannot_be_started_ends_at_once_and_only_what_cannot_be_run_is_the_releases_fault() {
-    let (permanent, exec) = (fault(FaultKind::Permanent), Denied::Exec { text: "no interpreter".to_owned() });
+    let permanent = fault(FaultKind::Permanent);
+    let exec = Denied::Exec { text: "no interpreter".to_owned() };
     let occupied = Denied::Occupied { text: "z runs".to_owned() };
     for (denied, cause, reason) in [
         (permanent, Cause::Surroundings, "ask the keeper: no"),
@@ -118,7 +119,7 @@ fn an_old_release_that_ends_as_soon_as_it_is_started_is_left_to_its_keeper() {
     world.run(secs(60));
     let starts = world.acts.iter().filter(|act| *act == "start a").count();
     assert!(starts <= 2, "{starts} times");
-    assert!(10 < world.host.sighting(world.now).restarts, "the keeper starts it again and again");
+    assert!(world.host.sighting(world.now).restarts > 10, "the keeper starts it again and again");
 }
 
 #[test]

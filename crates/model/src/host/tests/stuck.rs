@@ -72,7 +72,7 @@ fn a_stuck_host_waits_for_its_old_release_without_a_deadline_and_says_why_it_is_
         world.run(secs(300));
         assert_eq!((why(&world), waits_for(&world).as_str()), (Some(WHY), waits), "{about}");
         let since = world.host.sighting(world.now).since;
-        assert!(secs(290) <= since, "{about}: it is one wait, and not several: {since:?}");
+        assert!(since >= secs(290), "{about}: it is one wait, and not several: {since:?}");
         world.run(secs(100));
         goes_back(&mut world, about);
     }
@@ -84,7 +84,7 @@ fn a_stuck_host_waits_for_a_probe_that_cannot_be_made_without_a_deadline() {
     world.keeper_is_silent = true;
     world.run(secs(300));
     assert_eq!((why(&world), waits_for(&world).as_str()), (Some(WHY), "the probe to pass"));
-    assert!(secs(290) <= world.host.sighting(world.now).since);
+    assert!(world.host.sighting(world.now).since >= secs(290));
     world.keeper_is_silent = false;
     goes_back(&mut world, "the probe is made again");
 }
@@ -118,7 +118,7 @@ fn a_stuck_host_that_may_not_go_back_stops_what_failed_without_a_deadline() {
     assert_eq!((why(&world).map(str::to_owned), world.running()), (first, Some("b")));
     assert_eq!(step(&world), Some(crate::host::Step::Stopping));
     let since = world.host.sighting(world.now).since;
-    assert!(secs(500) <= since, "it is one wait, and not several: {since:?}");
+    assert!(since >= secs(500), "it is one wait, and not several: {since:?}");
     world.supervisor_is_gone = false;
     assert!(world.run_until(secs(60), |world| world.running().is_none()), "{}", waits_for(&world));
 }

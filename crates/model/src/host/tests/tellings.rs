@@ -65,7 +65,7 @@ fn every_report_has_a_name_of_its_own() {
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
     world.run(secs(10));
     assert!(
-        9 < world.proposed.len() && world.proposed.is_sorted_by(|one, next| one < next),
+        world.proposed.len() > 9 && world.proposed.is_sorted_by(|one, next| one < next),
         "{:?}",
         world.proposed
     );

@@ -46,7 +46,7 @@ fn a_soak_whose_probes_cannot_be_made_ends_and_condemns_nothing() {
         secs(70),
         "the probe could not be made for 1m: observe through the keeper",
     );
-    assert!(secs(55) <= world.now.since(from), "it has its time");
+    assert!(world.now.since(from) >= secs(55), "it has its time");
 }
 
 #[test]

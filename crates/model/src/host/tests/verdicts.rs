@@ -185,7 +185,7 @@ fn what_comes_back_after_a_reboot_is_out_until_it_is_well() {
 fn what_was_seen_before_a_freeze_counts_no_more() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(12));
-    assert!(0 < world.host.wait.probe_passes && world.host.wait.standing_ok);
+    assert!(world.host.wait.probe_passes > 0 && world.host.wait.standing_ok);
     world.freeze(secs(60), secs(0));
     world.feed(crate::host::Event::DeadlinePassed);
     let wait = &world.host.wait;

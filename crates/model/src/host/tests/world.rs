@@ -173,7 +173,8 @@ impl World {
             return;
         }
         self.revision += 1;
-        let (revision, assignment) = (Revision(self.revision), Box::new(self.assignment.clone()));
+        let revision = Revision(self.revision);
+        let assignment = Box::new(self.assignment.clone());
         self.later(10, Event::Assigned { revision, assignment });
     }
 
@@ -242,7 +243,7 @@ impl World {
             };
             events_left -= 1;
             assert!(
-                0 < events_left,
+                events_left > 0,
                 "the machine runs in circles at {at:?}: {:?}",
                 self.host.sighting(self.now)
             );

@@ -207,7 +207,8 @@ impl FakeHost {
     fn enter(&mut self, to: PhaseKind, now: Timestamp) {
         let soak = self.view.as_ref().map_or(secs(5), |view| view.policy.soak);
         let Some(active) = &mut self.active else { return };
-        let (from, fence) = (active.phase, active.grant.fence);
+        let from = active.phase;
+        let fence = active.grant.fence;
         active.phase = to;
         active.until = match to {
             PhaseKind::Draining => now + self.behaviour.drain,
@@ -264,7 +265,7 @@ impl FakeHost {
     fn finish_phase(&mut self, active: &ActiveChange, now: Timestamp) {
         let ChangeGrant { fence, to, from, fallback, park, .. } = active.grant.clone();
         match active.phase {
-            PhaseKind::Draining if 0 < self.behaviour.drain_failures => {
+            PhaseKind::Draining if self.behaviour.drain_failures > 0 => {
                 self.behaviour.drain_failures -= 1;
                 self.enter(PhaseKind::Aborting, now);
             }
@@ -356,7 +357,8 @@ impl FakeHost {
         }
         let mine = if self.in_service { Availability::In } else { Availability::Out };
         if view.availability != mine {
-            let (cause, reason) = (self.cause, "it was seen".to_owned());
+            let cause = self.cause;
+            let reason = "it was seen".to_owned();
             return Some(Report::Availability {
                 availability: mine,
                 cause,
@@ -380,7 +382,7 @@ impl FakeHost {
         let Some((asked, _)) = self.asked.take() else { return };
         let grant = self.view.as_ref().and_then(|view| view.change.clone());
         match (reply, grant) {
-            (Reply::Done, _) if REPLY_TTL < now.since(asked) => self.asked = Some((now, true)),
+            (Reply::Done, _) if now.since(asked) > REPLY_TTL => self.asked = Some((now, true)),
             (Reply::Done, Some(grant)) if grant.fence == *fence => {
                 self.begun = Some(*fence);
                 self.in_service = false;

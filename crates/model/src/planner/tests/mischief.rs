@@ -68,7 +68,8 @@ impl Walk {
         if rollouts.is_empty() {
             return;
         }
-        let (planned_at, rollout) = (service.changed, *self.rng.pick(&rollouts));
+        let planned_at = service.changed;
+        let rollout = *self.rng.pick(&rollouts);
         let mut steps = Vec::new();
         for _ in 0..=self.rng.below(4) {
             let release = self.rng.pick(&RELEASES).parse().unwrap();

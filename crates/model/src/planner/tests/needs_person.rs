@@ -74,7 +74,8 @@ fn endless_retries_need_a_person_without_interruption() {
 #[test]
 fn a_host_that_joins_far_beyond_its_deadline_is_stalled() {
     let play = run_commands("fleet running=r1\npush r2\nadvance 5s");
-    let (changing, policy) = (&play.holds[0].0, Policy::default());
+    let changing = &play.holds[0].0;
+    let policy = Policy::default();
     let is_stalled =
         |phase, deadlines: u32| changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines);
     assert!(is_stalled(PhaseKind::Joining, 3));

@@ -120,7 +120,8 @@ impl Harness {
         let mut has_reported = false;
         for at in 0..self.actors.len() {
             self.actors[at].tick(self.now);
-            let (host, service) = (self.actors[at].host.clone(), self.actors[at].service.clone());
+            let host = self.actors[at].host.clone();
+            let service = self.actors[at].service.clone();
             if self.silent.contains(&host) {
                 continue;
             }

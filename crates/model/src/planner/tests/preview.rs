@@ -122,7 +122,8 @@ fn actual_order(play: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>,
 #[test]
 fn a_preview_of_a_large_fleet_is_cut_short_and_says_so() {
     let play = script::run_commands("fleet hosts=30 running=r1\n");
-    let (web, r2) = ("web".parse().unwrap(), script::release("r2"));
+    let web = "web".parse().unwrap();
+    let r2 = script::release("r2");
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
     let cut =
@@ -152,7 +153,8 @@ fn what_is_shown_then_happens() {
                     }
                     fleet.push_str("advance 15s\n");
                     let mut play = script::run_commands(&fleet);
-                    let (web, release) = ("web".parse().unwrap(), script::release(name));
+                    let web = "web".parse().unwrap();
+                    let release = script::release(name);
                     let now = play.now;
                     let before = play.fleet.clone();
                     let shown = preview(&play.fleet, &play.sightings, now, &web, &release, None).unwrap();

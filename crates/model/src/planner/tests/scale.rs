@@ -29,7 +29,8 @@ struct Leader {
 
 impl Leader {
     fn of(hosts: u32) -> Self {
-        let (mut play, web) = (Harness::new(), "web".parse().unwrap());
+        let mut play = Harness::new();
+        let web = "web".parse().unwrap();
         for number in 0..hosts {
             let host: HostId = format!("i-0123456789abcd{number:04}").parse().unwrap();
             play.enrol(&host, std::slice::from_ref(&web), 80);
@@ -41,7 +42,8 @@ impl Leader {
 
     fn apply(&mut self, proposer: &str, act: Act) {
         self.entries += 1;
-        let (proposer, at) = (proposer.to_owned(), WallTime(0));
+        let proposer = proposer.to_owned();
+        let at = WallTime(0);
         let command = Command { proposer, sequence: self.entries, at, act };
         let reader = self.fleet.clone();
         let revision = Revision(self.fleet.revision.0 + 1);
@@ -111,7 +113,8 @@ fn entries_of_a_rollout_grow_with_the_hosts_and_not_with_their_square() {
         leader.rolls("r2");
         leader.entries
     };
-    let (few, many) = (entries(20), entries(80));
+    let few = entries(20);
+    let many = entries(80);
     assert!(many <= 4 * few + 20, "{few} entries for 20 hosts, {many} for 80");
 }
 
@@ -123,14 +126,17 @@ fn a_copy_of_the_state_shares_all_but_what_has_changed() {
     leader.rolls("r2");
     let before = leader.fleet.clone();
     let host = before.hosts.keys().next().unwrap().clone();
-    let (availability, cause) = (crate::fleet::Availability::Out, crate::fleet::Cause::Surroundings);
-    let (service, reason) = (leader.web.clone(), "unplugged".into());
+    let availability = crate::fleet::Availability::Out;
+    let cause = crate::fleet::Cause::Surroundings;
+    let service = leader.web.clone();
+    let reason = "unplugged".into();
     let report = Report::Availability { availability, cause, reason, tail: "".into(), of: None };
     leader.apply(host.as_str(), Act::Report { host: host.clone(), service, report });
     let after = &leader.fleet;
     let apart: Vec<&HostId> =
         before.hosts.keys().filter(|id| !Arc::ptr_eq(&before.hosts[*id], &after.hosts[*id])).collect();
     assert_eq!(apart, [&host]);
-    let (old, new) = (&before.services[&leader.web], &after.services[&leader.web]);
+    let old = &before.services[&leader.web];
+    let new = &after.services[&leader.web];
     assert!(old.rollouts.keys().all(|id| Arc::ptr_eq(&old.rollouts[id], &new.rollouts[id])));
 }

@@ -31,8 +31,10 @@ pub(super) fn check(name: &str, text: &str) {
 
 /// Returns the scenario's text with the actual output filled in.
 fn run(text: &str) -> String {
-    let (mut out, mut script) = (String::new(), Script::new());
-    let (mut expected, mut result) = (false, String::new());
+    let mut out = String::new();
+    let mut script = Script::new();
+    let mut expected = false;
+    let mut result = String::new();
     for line in text.lines() {
         match line {
             "----" => {
@@ -57,7 +59,8 @@ fn run(text: &str) -> String {
 
 /// Runs the commands, and returns the resulting state.
 pub(super) fn run_commands(commands: &str) -> Harness {
-    let (mut script, mut result) = (Script::new(), String::new());
+    let mut script = Script::new();
+    let mut result = String::new();
     commands.lines().for_each(|line| script.command(line, &mut result));
     script.play
 }
@@ -155,7 +158,9 @@ impl Script {
     }
 
     fn fleet(&mut self, options: &[&str]) {
-        let (mut policy, mut hosts, mut running) = (Policy::default(), 3, None);
+        let mut policy = Policy::default();
+        let mut hosts = 3;
+        let mut running = None;
         for option in options {
             match option.split_once('=').unwrap() {
                 ("hosts", number) => hosts = number.parse().unwrap(),
@@ -274,7 +279,7 @@ impl Script {
                 continue;
             }
             let time = at.since(self.began).as_secs_f64();
-            let service = event.service.filter(|_| 1 < self.services.len());
+            let service = event.service.filter(|_| self.services.len() > 1);
             let service = service.map_or(String::new(), |service| format!("{service} "));
             let subject = match (event.host, event.rollout) {
                 (Some(host), _) => format!("{host} "),

@@ -21,7 +21,8 @@ fn secs(secs: u64) -> Duration {
 }
 
 fn play() -> (Harness, HostId, ServiceName) {
-    let (host, web): (HostId, ServiceName) = ("h1".parse().unwrap(), "web".parse().unwrap());
+    let host: HostId = "h1".parse().unwrap();
+    let web: ServiceName = "web".parse().unwrap();
     let mut play = Harness::new();
     play.join(&host, std::slice::from_ref(&web), 80);
     (play, host, web)

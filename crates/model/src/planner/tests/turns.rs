@@ -37,7 +37,8 @@ fn send_report(play: &mut Harness, name: &str, report: Report) {
 }
 
 fn report_unavailable(play: &mut Harness, name: &str) {
-    let (availability, cause) = (Availability::Out, Cause::Surroundings);
+    let availability = Availability::Out;
+    let cause = Cause::Surroundings;
     send_report(
         play,
         name,
@@ -79,7 +80,8 @@ fn who_is_on_the_failed_release_goes_back_before_who_is_on_another() {
     // Another release was started manually on `h0` after it joined.
     play.enrol(&host("h0"), std::slice::from_ref(&web), 80);
     send_report(&mut play, "h0", Report::Runs { release: Some(super::script::release("r0")) });
-    let (availability, cause) = (Availability::In, Cause::Surroundings);
+    let availability = Availability::In;
+    let cause = Cause::Surroundings;
     let serves =
         Report::Availability { availability, cause, reason: "it was seen".into(), tail: "".into(), of: None };
     send_report(&mut play, "h0", serves);

@@ -270,7 +270,8 @@ impl Walk {
                 _ => (),
             }
             if let Some(target) = &rollout.target {
-                let (release, verdict) = (target.id.clone(), Verdict::Retry);
+                let release = target.id.clone();
+                let verdict = Verdict::Retry;
                 requests.push(Request::ResolveMigration { release, verdict });
             }
         }

@@ -26,7 +26,10 @@ fn actions(answered: &[Stage]) -> Vec<Action> {
         is_return: false,
         allows_unguarded_boot: false,
     };
-    let (mut boot, mut running, mut result, mut done) = (String::new(), "old".to_owned(), None, Vec::new());
+    let mut boot = String::new();
+    let mut running = "old".to_owned();
+    let mut result = None;
+    let mut done = Vec::new();
     let mut guard = Guard::new(Trial::new(FENCE, plan, boot.clone(), Timestamp(0)));
     for now in (0..200).map(|second| Timestamp(second * 1000)) {
         let signal = Signal { fence: FENCE, step: guard.trial().step, fault: None };

@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn options_that_defeat_a_trial_boot_are_named() {
-        let (generations, other) = (format!("submenu \"All\" {{\n{SYSTEM}}}"), "menuentry \"Windows\" {\n}");
+        let generations = format!("submenu \"All\" {{\n{SYSTEM}}}");
+        let other = "menuentry \"Windows\" {\n}";
         for (settings, submenus, expected) in [
             ("set default=0\nset timeout=5", &*generations, None),
             ("set default=\"NixOS\"", &generations, None),

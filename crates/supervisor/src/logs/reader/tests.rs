@@ -202,7 +202,10 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "");
     let mut reader = fixture.follow();
-    let (mut read, mut lost, mut last, mut gaps) = (0, 0, None, 0);
+    let mut read = 0;
+    let mut lost = 0;
+    let mut last = None;
+    let mut gaps = 0;
     for round in 0..200_u64 {
         let text: String = (0..100).map(|n| format!("{:07} {:080}\n", round * 100 + n, 0)).collect();
         file.write_all(text.as_bytes()).unwrap();

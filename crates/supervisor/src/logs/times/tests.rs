@@ -168,7 +168,7 @@ fn times_stay_exact_while_the_log_is_cut_and_a_gap_is_reported_only_in_its_range
     }
     let all = log.all();
     let kept = (5002 - all.len()..=5000).map(|secs| format!("{secs}@{secs}"));
-    assert!(300 < all.len());
+    assert!(all.len() > 300);
     assert_eq!(all[1..], kept.collect::<Vec<_>>());
     assert_eq!(log.read(4999, 9999, ALL), ["4999@4999", "5000@5000"]);
     assert_eq!(log.read(100, 200, ALL), ["gap"]);

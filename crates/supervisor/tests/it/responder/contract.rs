@@ -72,7 +72,9 @@ impl contract::Fixture for Fixture {
 
 async fn relay(listener: UnixListener, responder: PathBuf, trouble: Arc<Mutex<Option<Trouble>>>) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (mut agent, mut request, mut reply) = (BufReader::new(stream), String::new(), String::new());
+        let mut agent = BufReader::new(stream);
+        let mut request = String::new();
+        let mut reply = String::new();
         agent.read_line(&mut request).await.unwrap();
         let trouble = trouble.lock().unwrap().take();
         if let Some(Trouble::Fail(kind)) = trouble {
@@ -100,7 +102,8 @@ async fn the_responder_keeps_the_balancer_contract() {
     let is_warm =
         async || strict.check(&rig.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);
     eventually("the warm-up has ended", is_warm).await;
-    let (dir, trouble) = (tempfile::tempdir().unwrap(), Arc::default());
+    let dir = tempfile::tempdir().unwrap();
+    let trouble = Arc::default();
     let listener = UnixListener::bind(dir.path().join("responder.sock")).unwrap();
     let _relay =
         JoinSet::from_iter([relay(listener, rig.options.dir.join("responder.sock"), Arc::clone(&trouble))]);

@@ -14,7 +14,8 @@ const STRANGER: [u8; 4] = [127, 0, 0, 3];
 async fn a_proxy_header_is_skipped_and_its_addresses_are_ignored() {
     let mut rig = Rig::new().await;
     rig.options.settings.from = vec![(BALANCER.into(), 32)];
-    let (client, [one, _]) = (rig.client(), rig.targets());
+    let client = rig.client();
+    let [one, _] = rig.targets();
     client.join(&one).await.unwrap();
     let v1 = b"PROXY TCP4 127.0.0.2 127.0.0.1 40000 8079\r\n".as_slice();
     let v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x02\x7f\0\0\x01\x9c\x40\x1f\x8f".as_slice();

@@ -50,11 +50,13 @@ fn own_address() -> IpAddr {
 
 impl Rig {
     pub(crate) async fn new() -> Self {
-        let (ip, dir, mut tasks) = (own_address(), tempfile::tempdir().unwrap(), JoinSet::new());
+        let ip = own_address();
+        let dir = tempfile::tempdir().unwrap();
+        let mut tasks = JoinSet::new();
         let mut services = Vec::new();
         for _ in 0..2 {
-            let (listener, healthy) =
-                (TcpListener::bind((ip, 0)).await.unwrap(), Arc::new(AtomicBool::new(true)));
+            let listener = TcpListener::bind((ip, 0)).await.unwrap();
+            let healthy = Arc::new(AtomicBool::new(true));
             services.push((listener.local_addr().unwrap(), healthy.clone()));
             tasks.spawn(serve(listener, healthy));
         }
@@ -128,7 +130,9 @@ impl Rig {
 
     /// Checks both targets repeatedly from `source`, until the returned handle is dropped.
     pub(crate) fn checker(&self, source: [u8; 4], names_targets: bool) -> JoinSet<()> {
-        let (listen, targets, checks) = (self.options.settings.listen, self.targets(), self.checks.clone());
+        let listen = self.options.settings.listen;
+        let targets = self.targets();
+        let checks = self.checks.clone();
         JoinSet::from_iter([async move {
             loop {
                 for target in &targets {

@@ -25,10 +25,13 @@ async fn roots_and_proxies_come_from_the_environment() {
 
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path().to_str().unwrap();
-    let (file, missing) = (format!("{directory}/ca.pem"), format!("{directory}/missing"));
+    let file = format!("{directory}/ca.pem");
+    let missing = format!("{directory}/missing");
     fs::write(&file, fixture.ca.pem()).unwrap();
-    let (roots, no_roots) = (("SSL_CERT_FILE", &*file), ("SSL_CERT_FILE", &*missing));
-    let (http, https) = (plain.url("http://files.test", "/"), secure.url("https://files.test", "/"));
+    let roots = ("SSL_CERT_FILE", &*file);
+    let no_roots = ("SSL_CERT_FILE", &*missing);
+    let http = plain.url("http://files.test", "/");
+    let https = secure.url("https://files.test", "/");
     let by_ip = plain.url("http://192.0.2.1", "/");
     for (url, variables, expected) in [
         (&https, vec![roots], "direct"),

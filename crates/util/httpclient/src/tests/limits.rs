@@ -64,7 +64,8 @@ async fn a_body_is_streamed_until_it_stalls() {
 
 #[tokio::test]
 async fn only_the_total_ends_a_body_that_keeps_arriving() {
-    let (each, total) = (Some(Duration::from_secs(2)), Duration::from_secs(3));
+    let each = Some(Duration::from_secs(2));
+    let total = Duration::from_secs(3);
     let limits =
         Limits { connect: each, first_byte: each, stall: each, total: Some(total), body_bytes: None };
     let mut response = endless(Duration::from_millis(10), limits).await.unwrap();

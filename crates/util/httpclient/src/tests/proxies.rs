@@ -27,7 +27,8 @@ async fn https_is_tunnelled_and_each_side_sees_only_its_own_credentials() {
         let client = fixture.client_with_proxy(&proxy.url(&format!("{scheme}://ann:p%40ss@proxy.test"), ""));
         let request = Request::get("https://unknown.test/a").header("x-token", "SECRET");
         assert_eq!(fetch(&client, request).await.unwrap(), "hello");
-        let (outer, inner) = (&proxy.requests()[0], &server.requests()[0]);
+        let outer = &proxy.requests()[0];
+        let inner = &server.requests()[0];
         assert!(outer.starts_with("CONNECT unknown.test:443 "), "{outer}");
         assert!(outer.contains(CREDENTIALS) && !outer.contains("SECRET"), "{outer}");
         assert!(
@@ -57,8 +58,8 @@ async fn a_refusal_names_the_proxy() {
 async fn a_malformed_proxy_is_an_error_and_a_socks_proxy_is_ignored() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("")]).await;
-    let (client, url) =
-        (fixture.client_with_proxy("http://ann:a@SECRET@proxy.test"), server.url("http://files.test", "/"));
+    let client = fixture.client_with_proxy("http://ann:a@SECRET@proxy.test");
+    let url = server.url("http://files.test", "/");
     let error = get(&client, &url).await.unwrap_err().to_string();
     assert!(error.starts_with("proxy: its URL must be") && !error.contains("SECRET"), "{error}");
     assert!(server.requests().is_empty());

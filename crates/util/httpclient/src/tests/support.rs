@@ -156,10 +156,13 @@ impl Fixture {
     ) -> Server {
         let (listener, port) = self.listen().await;
         let server = Server { port, requests: Arc::default() };
-        let (requests, handle) = (server.requests.clone(), Arc::new(handle));
+        let requests = server.requests.clone();
+        let handle = Arc::new(handle);
         tokio::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
-                let (tls, requests, handle) = (tls.clone(), requests.clone(), handle.clone());
+                let tls = tls.clone();
+                let requests = requests.clone();
+                let handle = handle.clone();
                 tokio::spawn(async move {
                     let mut socket: Socket = match tls {
                         Some(tls) => Box::new(tls.accept(tcp).await?),

@@ -138,5 +138,5 @@ fn fuzzed_layers_give_a_safe_tree_or_an_error() {
         }
         accepted += 1;
     });
-    assert!(100 < accepted, "only {accepted} images were valid");
+    assert!(accepted > 100, "only {accepted} images were valid");
 }

@@ -63,7 +63,8 @@ fn one_of_several_images_needs_its_name() {
 #[test]
 fn a_blob_must_exist_inside_the_layout_and_match_its_digest() {
     let dir = tempfile::tempdir().unwrap();
-    let (layout, outside) = (dir.path().join("layout"), dir.path().join("outside"));
+    let layout = dir.path().join("layout");
+    let outside = dir.path().join("outside");
     let manifest = image("amd64", "a").add_to(&layout);
     fake::write_index(&layout, std::slice::from_ref(&manifest));
     let problem = || open(&layout, None, "linux/amd64").unwrap_err();

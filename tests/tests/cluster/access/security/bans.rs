@@ -35,9 +35,11 @@ async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lif
 -> Result<()> {
     let stage = started(Stage::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
     let (voters, followers) = crate::recovery::from_backup::five_vote(&stage, 0).await?;
-    let (voter, follower) = (voters[0], followers[0]);
-    let (lost, new, guest) =
-        (person(&stage, "ann", "lost")?, person(&stage, "ann", "new")?, person(&stage, "guest", "guest")?);
+    let voter = voters[0];
+    let follower = followers[0];
+    let lost = person(&stage, "ann", "lost")?;
+    let new = person(&stage, "ann", "new")?;
+    let guest = person(&stage, "guest", "guest")?;
     let key = key_of(&stage, &lost).await?;
 
     let mut events = tokio::process::Command::from(stage.fleet.cli());
@@ -111,7 +113,8 @@ async fn a_banned_leader_is_cut_off_and_no_ban_costs_the_majority() -> Result<()
 async fn a_ban_outlasts_a_recovery_from_an_older_backup() -> Result<()> {
     let mut stage = started(Stage::headless(1, "")?).await?;
     stage.serve(&Recipe::good("release-1")).await?;
-    let (file, old) = (stage.dir().join("backup").display().to_string(), show(&stage, 0).await?.cluster);
+    let file = stage.dir().join("backup").display().to_string();
+    let old = show(&stage, 0).await?.cluster;
     done(&stage, &[0], "ban add --person ann").await?;
     done(&stage, &[0], &format!("cluster backup --to {file}")).await?;
     done(&stage, &[0], "ban add --person bob").await?;

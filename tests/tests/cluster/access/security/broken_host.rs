@@ -33,10 +33,11 @@ fn ask(request: &Value) -> Value {
 async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_recovery() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;
-    let (at, cluster) = (stage.fleet.agents[leader].address, show(&stage, leader).await?.cluster);
+    let at = stage.fleet.agents[leader].address;
+    let cluster = show(&stage, leader).await?.cluster;
     trust::host("h9", &stage.dir().join("h9"))?;
-    let (broken, admin) =
-        (Credentials::open(&stage.dir().join("h9"))?, Credentials::open(&stage.dir().join(trust::PERSON))?);
+    let broken = Credentials::open(&stage.dir().join("h9"))?;
+    let admin = Credentials::open(&stage.dir().join(trust::PERSON))?;
     tls::Authority::new(&"staging".parse()?)?.issue(
         tls::Kind::Person,
         &trust::PERSON.parse()?,
@@ -46,7 +47,8 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
     let elsewhere = Credentials::open(&stage.dir().join("staging"))?;
     let channel = trust::connect_as(broken.clone(), at).await?;
 
-    let (now, off) = (SystemTime::now(), Duration::from_secs(20 * 60));
+    let now = SystemTime::now();
+    let off = Duration::from_secs(20 * 60);
     let restart = |who, at| signed(who, Call::Restart, RESTART, at);
     let good = restart(&admin, now).context("a warrant")?;
     let altered = v1::Warrant { call: restart(&admin, now).context("a warrant")?.call, ..good.clone() };
@@ -132,7 +134,9 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
 async fn a_follower_takes_no_false_leader_and_two_hosts_convince_a_majority_of_a_recovery() -> Result<()> {
     let mut stage = Stage::formed(7).await?;
     let (voters, followers) = five_vote(&stage, 0).await?;
-    let (one, other, old) = (followers[0], followers[1], &show(&stage, 0).await?.cluster);
+    let one = followers[0];
+    let other = followers[1];
+    let old = &show(&stage, 0).await?.cluster;
     let broken = stage.fleet.credentials_of(one)?;
     let message = v1::PeerRequest {
         cluster: old.clone(),

@@ -83,8 +83,10 @@ async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out(
 async fn status_names_a_host_whose_certificate_has_expired_and_a_ca_that_will() -> Result<()> {
     let receiver = Receiver::up(|_, _| Some(200))?;
     let stage = Stage::headless(3, &receiver.webhook("team"))?;
-    let (now, day) = (std::time::SystemTime::now(), std::time::Duration::from_secs(24 * 60 * 60));
-    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+    let now = std::time::SystemTime::now();
+    let day = std::time::Duration::from_secs(24 * 60 * 60);
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::default();
     (params.is_ca, params.not_after) =
         (rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), (now + 179 * day).into());
     let bundle = params.self_signed(&key)?.pem() + &fs::read_to_string(stage.dir().join("h1.tls/ca.crt"))?;
@@ -96,7 +98,8 @@ async fn status_names_a_host_whose_certificate_has_expired_and_a_ca_that_will() 
     ensure!(receiver.gets("CA expires on").await?.text.contains("deployinator ca replace"));
 
     stage.fleet.stop(2).await?;
-    let (own, mut expired) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+    let own = rcgen::KeyPair::generate()?;
+    let mut expired = rcgen::CertificateParams::default();
     expired.subject_alt_names = vec![rcgen::SanType::URI("spiffe://demo/host/h3".try_into()?)];
     expired.not_after = (now - day).into();
     fs::write(

@@ -111,10 +111,8 @@ async fn a_service_is_kept_from_the_metadata_service_until_the_key_is_removed() 
     stage.fleet.start(0)?;
     let socket = stage.fleet.agents[0].state.join("agent.sock");
     let comes_to = async |arguments: &str, says: &str| {
-        let (arguments, plain) = (
-            format!("{arguments} --agent {}", socket.display()),
-            [("DEPLOYINATOR_TLS".into(), String::new())],
-        );
+        let arguments = format!("{arguments} --agent {}", socket.display());
+        let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
         within(&format!("`{arguments}` says {says:?}"), async || {
             ends_with(&stage, &plain, 0, &arguments, (0, says)).await.ok()
         })

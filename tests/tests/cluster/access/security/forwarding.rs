@@ -127,7 +127,8 @@ async fn a_call_that_is_passed_on_counts_by_its_signature() -> Result<()> {
     for (warrant, says) in [(None, "without its caller's signature"), (signed, "is banned")] {
         let by = json!({ "name": "", "reason": "", "caller": { "known_by": "loopback", "name": "h9" } });
         let command = json!({ "proposer": "h9/run", "sequence": 1, "at": 0, "act": { "lift_ban": { "ban": "host h9", "by": by } } });
-        let (cluster, command) = (tests::show(&stage, leader).await?.cluster, command.to_string().into());
+        let cluster = tests::show(&stage, leader).await?.cluster;
+        let command = command.to_string().into();
         let reply = follower
             .propose(v1::ProposeRequest { version: 1, cluster, command, warrant, may_relay: false })
             .await?;

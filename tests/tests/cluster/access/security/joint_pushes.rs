@@ -31,12 +31,13 @@ async fn the_called_agent_and_the_leader_check_each_service() -> Result<()> {
     stage.fleet.start(called)?;
     stage
         .wait_at(called, "its roles differ", |status| {
-            3 <= status.fleet_level && status.other_roles.len() == 1
+            status.fleet_level >= 3 && status.other_roles.len() == 1
         })
         .await?;
 
     let [allowed, other] = ["allowed/1", "other"].map(|name| script_release(&stage, name, "exec sleep 600"));
-    let (allowed, other) = (allowed?, other?);
+    let allowed = allowed?;
+    let other = other?;
     let policy = stage.dir().join("policy.toml").display().to_string();
     fs::write(&policy, "soak = '100ms'\nschema_of = 'worker'")?;
     let both = "--service api --service worker";

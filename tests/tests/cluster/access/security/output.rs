@@ -49,7 +49,8 @@ async fn a_failed_program_shows_no_secret_and_no_text_acts_on_the_terminal() -> 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_token_in_an_address_works_and_is_shown_nowhere() -> Result<()> {
-    let (files, channel) = (Files::start().await?, Web::start().await?);
+    let files = Files::start().await?;
+    let channel = Web::start().await?;
     files.require("made-up-token");
     let stage =
         Stage::set_with(2, &format!("channel = {{ url = '{}?key=made-up-token' }}\n", channel.url())).await?;
@@ -88,7 +89,8 @@ async fn a_host_sends_the_header_from_its_file_for_archives_and_channels() -> Re
         &format!("channel = {{ url = '{}/releases/stable', poll = '100ms' }}\n", files.url()),
     )
     .await?;
-    let (headers, pointer) = (stage.dir().join("headers"), stage.dir().join("stable"));
+    let headers = stage.dir().join("headers");
+    let pointer = stage.dir().join("stable");
     fs::write(&headers, "Private-Token: made-up-token\n")?;
     fs::write(&pointer, files.put(&packed(&stage, "release-1").await?.1)?)?;
     files.put(&pointer)?;

@@ -14,7 +14,8 @@ const PYTHON: &str = "/usr/bin/python3";
 #[ignore = "needs Python"]
 async fn python_verifies_each_agent_and_pushes_at_it() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
-    let (root, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), stage.dir().display().to_string());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let dir = stage.dir().display().to_string();
     let compile = format!(
         "{PYTHON} -c 'import grpc, cryptography' && protoc -I proto --python_out {dir} proto/deployinator/v1/*.proto"
     );

@@ -45,7 +45,8 @@ async fn a_reload_ends_only_the_commands_of_a_person_who_has_lost_the_role() -> 
     stage.fleet.formed().await?;
     stage.serve(&Recipe::good("one")).await?;
     let open = |name| anyhow::Ok(shell(&stage, &[], "echo $$; exec cat").envs(stage.person(name)?).spawn()?);
-    let (mut bob, mut eve) = (open("bob")?, open("eve")?);
+    let mut bob = open("bob")?;
+    let mut eve = open("eve")?;
     first_line(&mut bob).await?;
     let pid = first_line(&mut eve).await?;
 
@@ -107,6 +108,6 @@ async fn commands_and_the_releases_variables_have_only_the_services_rights() -> 
     assert_eq!(first_line(&mut child).await?, "nobody 300 one");
     let owners: Vec<u32> =
         fs::read_dir(traces)?.map(|it| Ok(it?.metadata()?.uid())).collect::<Result<_>>()?;
-    assert!(3 <= owners.len() && !owners.contains(&0), "{owners:?}");
+    assert!(owners.len() >= 3 && !owners.contains(&0), "{owners:?}");
     Ok(())
 }

@@ -103,7 +103,9 @@ async fn a_console_follows_the_shells_job_control() -> Result<()> {
         "$0" run -- sh -c 'echo started; while read line; do echo "got $line"; done; exit 3' &
         echo $! > "$1"
         for step in 1 2 3; do read line; echo "shell $line"; fg; echo "fg $?"; done"#;
-    let (cli, pid_file, end) = (stage.fleet.cli(), stage.dir().join("pid"), || pty.slave.try_clone());
+    let cli = stage.fleet.cli();
+    let pid_file = stage.dir().join("pid");
+    let end = || pty.slave.try_clone();
     let mut command = Command::new("setsid");
     command.args(["--ctty", "sh", "-c", script]).arg(cli.get_program()).arg(&pid_file);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));

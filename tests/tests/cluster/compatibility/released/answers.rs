@@ -24,7 +24,8 @@ struct Answer {
 
 /// Repeats the commands in `file` with `cli`, and fails if an exit code differs or a recorded field is missing.
 pub(super) async fn compare(stage: &Stage, file: &Path, cli: impl Fn() -> process::Command) -> Result<()> {
-    let (mut differ, mut before) = (Vec::new(), Vec::new());
+    let mut differ = Vec::new();
+    let mut before = Vec::new();
     for old in answers(file)? {
         let new = asked(stage, cli(), &old.command).await?;
         let lacks = lacks(&old, &new, &before);

@@ -32,7 +32,8 @@ pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i
     cli.args(arguments.split(' ')).kill_on_drop(true);
     let output =
         timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
-    let (out, err) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+    let out = String::from_utf8(output.stdout)?;
+    let err = String::from_utf8(output.stderr)?;
     ensure!(
         output.status.code() == Some(code) && (out.contains(words) || err.contains(words)),
         "`{arguments}`: expected {code} and {words:?}, got {}: {out}{err}",

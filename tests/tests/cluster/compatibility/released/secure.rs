@@ -29,13 +29,15 @@ fn instance(number: usize) -> String {
 async fn restored(release: Released) -> Result<(TcpListener, Stage)> {
     let mut stage = Stage::plaintext(3).await?;
     let turn = restore(&mut stage, &recorded(release, "secure.tar.gz")).await?;
-    let (dir, agents) = (stage.dir(), &stage.fleet.agents);
+    let dir = stage.dir();
+    let agents = &stage.fleet.agents;
     let host =
         |number| format!("{{ host = '{}', address = '{}' }}", instance(number), agents[number].address);
     let hosts = [0, 1, 2].map(host).join(", ");
     let balancer = stage.balancer.as_ref().context("a balancer")?.admin_url();
     for (number, agent) in agents.iter().enumerate() {
-        let (tls, recorded) = (dir.join(instance(number)), fs::read_to_string(&agent.config)?);
+        let tls = dir.join(instance(number));
+        let recorded = fs::read_to_string(&agent.config)?;
         let text = format!(
             "transport.tls = {tls:?}\ninventory = {{ kind = 'static', hosts = [{hosts}] }}\n\
              service.web.balancer = {{ kind = 'local', url = '{balancer}' }}\n{recorded}"
@@ -92,7 +94,8 @@ async fn a_backup_with_keys_and_signatures_brings_its_fleet_back(release: Releas
     within("a new cluster has formed", async || hosts(&stage).await.filter(|hosts| *hosts == 3)).await?;
     let lost = [0, 1, 2].map(instance).join(" ");
     run(&stage, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
-    let (pushes, restarts) = (2, if release.level < 3 { 0 } else { 2 });
+    let pushes = 2;
+    let restarts = if release.level < 3 { 0 } else { 2 };
     let history = async || json(&stage, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
     within("the history is back", async || history().await.filter(|rollouts| *rollouts == pushes + restarts))
         .await?;

@@ -60,7 +60,8 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
     {
         say(&log_of(&stage, host, instance)?, word).await?;
     }
-    let (b, e) = (time_of(&stage, "b").await?, time_of(&stage, "e").await?);
+    let b = time_of(&stage, "b").await?;
+    let e = time_of(&stage, "e").await?;
     for (arguments, shown) in [
         (&[][..], "befacd"),
         (&["-t"], "abcdef"),
@@ -149,7 +150,7 @@ async fn lines_get_times_on_a_full_disk() -> Result<()> {
         // Beyond the block that the file already had.
         let is_longer = async || {
             append(&log, "filler\n").ok()?;
-            (4096 < fs::metadata(log.with_extension("times")).ok()?.len()).then_some(())
+            (fs::metadata(log.with_extension("times")).ok()?.len() > 4096).then_some(())
         };
         within("times are recorded on the full disk", is_longer).await?;
         say(&log, "a").await?;

@@ -48,7 +48,8 @@ impl Received {
 
 impl Receiver {
     pub(crate) fn down() -> Result<Self> {
-        let (socket, files) = (TcpSocket::new_v4()?, tempfile::tempdir()?);
+        let socket = TcpSocket::new_v4()?;
+        let files = tempfile::tempdir()?;
         socket.bind("127.0.0.1:0".parse()?)?;
         let address = socket.local_addr()?;
         fs::write(files.path().join("url"), format!("http://{address}/{MARKER}\n"))?;
@@ -121,7 +122,8 @@ async fn handle(
     let (head, body) = request.into_parts();
     let text = String::from_utf8(body.collect().await?.to_bytes().to_vec())?;
     let status = {
-        let (json, mut all) = (serde_json::from_str(&text)?, received.lock().unwrap());
+        let json = serde_json::from_str(&text)?;
+        let mut all = received.lock().unwrap();
         all.push(Received { at: Instant::now(), text: text.clone(), json, headers: head.headers });
         answer(all.len(), &text)
     };

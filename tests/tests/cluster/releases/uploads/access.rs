@@ -32,7 +32,8 @@ async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deploye
     ends_with(&stage, &as_bob, 0, &format!("push {root} --service web"), (5, "bob")).await?;
     let address = stage.fleet.agents[0].address;
     let bob = api::Client::over_tls(vec![address.to_string().parse()?], tls::Credentials::open(&folder)?);
-    let (service, release) = ("api".to_owned(), web.id.clone());
+    let service = "api".to_owned();
+    let release = web.id.clone();
     let plan = bob
         .plan_upload(&v1::PlanUploadRequest { service, release, source: "/x".into(), ..Default::default() })
         .await?;

@@ -71,7 +71,8 @@ async fn a_push_that_changes_only_permissions_says_how_to_apply_them() -> Result
 async fn a_push_and_its_preview_say_which_schema_they_have_read() -> Result<()> {
     let stage = fleet(1).await?;
     let root = release(&stage, "release-1", 0)?;
-    let (preview, file) = (format!("push {root} --dry-run"), format!("{root}/deployinator.toml"));
+    let preview = format!("push {root} --dry-run");
+    let file = format!("{root}/deployinator.toml");
     fs::write(&file, "[Schema]\ngeneration = 1\ntolerates = 0\n")?;
     for words in ["[Schema] is ignored", "none declared"] {
         ends_with(&stage, &[], 0, &preview, (0, words)).await?;

@@ -43,7 +43,8 @@ async fn succeeds(push: Child) -> Result<String> {
 #[ignore = "slow"]
 async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
     let stage = fleet(1).await?;
-    let (root, proxy) = (release(&stage, "release-1", 6)?, TcpListener::bind("127.0.0.1:0").await?);
+    let root = release(&stage, "release-1", 6)?;
+    let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let mut first = push(&stage, &root, &[proxy.local_addr()?])?;
     for _ in 0..4 {
         forward(&proxy, stage.fleet.agents[0].address, 1_200_000).await?;
@@ -53,7 +54,7 @@ async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
     let said = done(&stage, &[0], &format!("push {root} --wait")).await?;
     let resumed_at =
         said.split("resumed at ").nth(1).and_then(|rest| rest.split_once(" MB")).context(said.clone())?;
-    assert!(1.2 < resumed_at.0.parse::<f64>()?, "more than one connection has carried: {said}");
+    assert!(resumed_at.0.parse::<f64>()? > 1.2, "more than one connection has carried: {said}");
     Ok(())
 }
 
@@ -61,7 +62,8 @@ async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
 #[ignore = "slow"]
 async fn another_host_takes_the_upload_if_the_first_dies_during_it() -> Result<()> {
     let mut stage = fleet(3).await?;
-    let (root, proxy) = (release(&stage, "release-1", 30)?, TcpListener::bind("127.0.0.1:0").await?);
+    let root = release(&stage, "release-1", 30)?;
+    let proxy = TcpListener::bind("127.0.0.1:0").await?;
     let push = push(&stage, &root, &[proxy.local_addr()?, stage.fleet.agents[1].address])?;
     forward(&proxy, stage.fleet.agents[0].address, 500_000).await?;
     stage.fleet.kill(0)?;

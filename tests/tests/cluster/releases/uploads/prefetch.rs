@@ -30,7 +30,7 @@ async fn upload_half(stage: &Stage, root: &str) -> Result<()> {
 }
 
 async fn has_pieces(stage: &Stage, host: usize) -> Result<()> {
-    within("the host has pieces", async || spooled(stage, host).ok().filter(|bytes| 1_000_000 < *bytes))
+    within("the host has pieces", async || spooled(stage, host).ok().filter(|bytes| *bytes > 1_000_000))
         .await
         .map(drop)
 }

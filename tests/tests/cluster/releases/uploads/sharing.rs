@@ -35,7 +35,8 @@ fn is_cloned(file: &Path) -> Result<bool> {
 async fn reflinks_share_space_but_not_writes() -> Result<()> {
     with_own_mounts("uploads::sharing::reflinks_share_space_but_not_writes", async || {
         let stage = Stage::set_with(1, UPLOADS_ONLY).await?;
-        let (image, state) = (stage.dir().join("xfs"), stage.fleet.agents[0].state.clone());
+        let image = stage.dir().join("xfs");
+        let state = stage.fleet.agents[0].state.clone();
         File::create(&image)?.set_len(500 << 20)?;
         fs::create_dir_all(&state)?;
         let mount = Command::new("sh")
@@ -48,8 +49,8 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
         }
         let mut stage = started(stage).await?;
         let root = release(&stage, "release-1", 5)?;
-        let (first, second) =
-            (push_version(&stage, &root, "1").await?, push_version(&stage, &root, "2").await?);
+        let first = push_version(&stage, &root, "1").await?;
+        let second = push_version(&stage, &root, "2").await?;
         assert!(is_cloned(&second)?);
         fs::write(&second, "overwritten")?;
         assert!(fs::read(first)? == fs::read(format!("{root}/data"))?);
@@ -83,8 +84,8 @@ async fn a_service_with_its_own_account_gets_hard_links_from_either_source() -> 
             let stage = started(stage).await?;
             let root = release(&stage, "release-1", 1)?;
             fs::remove_file(format!("{root}/bin/migrate"))?;
-            let (first, second) =
-                (push_version(&stage, &root, "1").await?, push_version(&stage, &root, "2").await?);
+            let first = push_version(&stage, &root, "1").await?;
+            let second = push_version(&stage, &root, "2").await?;
             assert_eq!(first.metadata()?.ino(), second.metadata()?.ino(), "{sources}");
         }
         Ok(())

@@ -157,8 +157,8 @@ async fn a_service_without_gates_gives_no_rights_over_one_with_gates() -> Result
     start(&mut stage).await?;
     stage.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
     let push = format!("push {} --service api", stage.release(&demo::releases::Recipe::good("second"))?);
-    let (plain, shared) =
-        (policy_file(&stage, "plain", "")?, policy_file(&stage, "shared", "schema_of = 'web'")?);
+    let plain = policy_file(&stage, "plain", "")?;
+    let shared = policy_file(&stage, "shared", "schema_of = 'web'")?;
     for options in
         ["--service web".to_owned(), format!("--service web --policy {plain}"), format!("--policy {shared}")]
     {

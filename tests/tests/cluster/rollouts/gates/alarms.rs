@@ -43,8 +43,10 @@ fn alarm(source: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Result<()> {
-    let (server, stage) = (Server::start().await?, serving(1, "").await?);
-    let (file, release) = (stage.dir().join("policy.toml"), stage.release(&Recipe::good("release-2"))?);
+    let server = Server::start().await?;
+    let stage = serving(1, "").await?;
+    let file = stage.dir().join("policy.toml");
+    let release = stage.release(&Recipe::good("release-2"))?;
     for (policy, cause) in [
         ("[[gate]]\nname = 'hours'\nopen = ['Mon']\nzone = 'Europe/Berlim'".into(), "unknown time zone"),
         ("[[gate]]\nname = 'hours'\nclosed = ['2000-01-01..2999-01-01']".into(), "never opens"),
@@ -71,7 +73,8 @@ async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Resu
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<()> {
-    let (server, elsewhere) = (Server::start().await?, Server::start().await?);
+    let server = Server::start().await?;
+    let elsewhere = Server::start().await?;
     let url = &server.url;
     let stage =
         serving(1, &format!("allow = ['{url}/web']\nheaders = [{{ url = '{url}/', file = 'DIR/token' }}]"))
@@ -171,7 +174,8 @@ async fn a_comparison_that_was_never_asked_holds_a_single_host_until_it_is_opene
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_is_read_by_each_leader_and_rolls_back_only_with_exit_code_1() -> Result<()> {
     let mut stage = serving(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
-    let (new, script) = (stage.dir().join("new"), stage.dir().join("smoke"));
+    let new = stage.dir().join("new");
+    let script = stage.dir().join("smoke");
     let after_the_canary = |line: &str| {
         fs::write(&new, format!("[ -n \"$DEPLOYINATOR_CHANGED\" ] || exit 0\n{line}\n"))?;
         fs::rename(&new, &script)

@@ -32,7 +32,7 @@ pub(super) async fn add_host(stage: &mut Stage) -> Result<String> {
 
 /// Kills the leader, and starts it again once another host leads.
 pub(super) async fn replace_leader(stage: &mut Stage) -> Result<()> {
-    let all_vote = async || tests::show(stage, 0).await.ok().filter(|it| 3 <= it.voters.len());
+    let all_vote = async || tests::show(stage, 0).await.ok().filter(|it| it.voters.len() >= 3);
     tests::within("three hosts vote", all_vote).await?;
     let leader = stage.leader().await?;
     stage.fleet.kill(leader)?;

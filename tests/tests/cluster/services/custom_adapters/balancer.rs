@@ -52,7 +52,7 @@ fn changes(stage: &Stage) -> Vec<String> {
 async fn with_beside_all_new_instances_join_before_the_old_ones_leave() -> Result<()> {
     let stage = serving(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
     stage.serve(&Recipe::good("release-2")).await?;
-    within("both old instances have left", async || (6 <= changes(&stage).len()).then_some(())).await?;
+    within("both old instances have left", async || (changes(&stage).len() >= 6).then_some(())).await?;
     let expected = [("join", SERVICE_PORT), ("join", BESIDE_PORT), ("leave", SERVICE_PORT)];
     let expected = expected.map(|(action, port)| [port, port + 1].map(|port| format!("{action} {port}")));
     assert_eq!(changes(&stage), expected.concat());
@@ -63,7 +63,8 @@ async fn with_beside_all_new_instances_join_before_the_old_ones_leave() -> Resul
 async fn a_broken_program_on_one_host_stops_no_host_and_status_gives_the_fix() -> Result<()> {
     let stage = serving(2, "").await?;
     let pids = || stage.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
-    let (before, path) = ((pids(), changes(&stage)), program(&stage, 1));
+    let before = (pids(), changes(&stage));
+    let path = program(&stage, 1);
     for (number, (text, cause)) in (2..).zip([
         (Some("sleep 600"), "did not exit within 10 s; find out where it hangs, or raise service.web.balancer.timeout"),
         (Some("echo fine"), "printed \"fine\", but must print one line that begins with absent,"),

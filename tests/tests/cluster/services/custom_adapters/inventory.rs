@@ -29,7 +29,8 @@ async fn stage(hosts: usize) -> Result<Stage> {
 
 /// A command that lists one host, without a port.
 fn line(stage: &Stage, number: usize, state: &str) -> String {
-    let (host, ip) = (&stage.fleet.agents[number].host, stage.fleet.agents[number].address.ip());
+    let host = &stage.fleet.agents[number].host;
+    let ip = stage.fleet.agents[number].address.ip();
     format!(
         "echo '{{\"host\": \"{host}\", \"address\": \"{ip}\", \"zone\": \"zone-{host}\", \"state\": \"{state}\"}}'\n"
     )
@@ -91,7 +92,8 @@ async fn only_an_explicit_termination_frees_the_slot_of_a_lost_host() -> Result<
     let holder = stage.watch(&push).until_phase(HostPhase::Probing).await?;
     let lost = stage.number(&holder)?;
     stage.fleet.lose(lost)?;
-    let (witness, others) = (stage.other_than(&[lost])?, all_except(&stage, Some(lost)));
+    let witness = stage.other_than(&[lost])?;
+    let others = all_except(&stage, Some(lost));
     let terminated = others.clone() + &line(&stage, lost, "terminated");
 
     for (text, cause) in [

@@ -20,7 +20,8 @@ fn tar_of(root: &Path) -> Vec<u8> {
 async fn a_gzip_archive_is_the_release_that_its_directory_is() {
     let fixture = TestStore::new();
     let root = fixture.release();
-    let (id, tar) = (fixture.resolve(root.to_str().unwrap()).await.id, tar_of(&root));
+    let id = fixture.resolve(root.to_str().unwrap()).await.id;
+    let tar = tar_of(&root);
     let in_members = tar.chunks(3000).flat_map(gzip).collect();
     let padded = [gzip(&tar), vec![0; 10240]].concat();
     for archive in [gzip(&tar), in_members, padded] {

@@ -46,7 +46,8 @@ async fn an_image_has_one_id_from_an_archive_and_from_a_layout() {
     let mut image = image("one");
     image.layers.push(base());
     let (release, _) = host.stage_image(&image).await;
-    let (layout, options) = (host.folder.path().join("layout"), ImageOptions::default());
+    let layout = host.folder.path().join("layout");
+    let options = ImageOptions::default();
     image.write_layout(&layout);
     let local =
         LocalRelease::from_layout(&layout, &layout.with_extension("release"), &options, drop).unwrap();
@@ -61,7 +62,8 @@ async fn only_new_layers_travel_and_releases_share_the_others() {
     let (first, first_root) = host.stage_image(&image("one")).await;
     let file = host.folder.path().join("two.tar");
     fs::write(&file, image("two").saved()).unwrap();
-    let (local, bases) = (tokio::task::spawn_blocking(move || open(&file)).await.unwrap(), [first.id]);
+    let local = tokio::task::spawn_blocking(move || open(&file)).await.unwrap();
+    let bases = [first.id];
     let Ok(Some(Missing::Files(base))) = host.store.missing(&local.id(), &bases, &[]).await else { panic!() };
     let (bytes, layers) = parcel(&local, base.as_ref());
     let uploaded = host.receive(&local.id(), &bases, bytes).await.unwrap();
@@ -103,7 +105,8 @@ async fn a_wrong_or_oversized_layer_is_refused() {
     changed[at] = b'A';
     assert!(host.refusal(&host.origin.put(changed)).await.contains("does not match its digest"));
 
-    let (mut large, layout) = (image("one"), host.folder.path().join("layout"));
+    let mut large = image("one");
+    let layout = host.folder.path().join("layout");
     large.layers.push(Layer::default().file("zeros", 0, vec![0; 200_000]).finish());
     large.write_layout(&layout);
     let mut archive = tar::Builder::new(Vec::new());

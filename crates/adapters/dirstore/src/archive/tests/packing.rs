@@ -34,7 +34,8 @@ async fn the_same_content_is_packed_to_the_same_bytes() {
 async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
     let fixture = TestStore::new();
     let [root, _] = twins(&fixture);
-    let (mut archive, mut told) = (Vec::new(), StageProgress::default());
+    let mut archive = Vec::new();
+    let mut told = StageProgress::default();
     let said = pack(&root, &|_, _| true, &mut archive, |so_far| told = so_far).unwrap();
     assert_eq!((told.bytes_done, told.bytes), (34, 34));
     assert_eq!(said.bytes, archive.len() as u64);

@@ -75,7 +75,8 @@ async fn only_new_contents_travel_and_the_id_and_modes_are_those_of_the_director
 
 #[tokio::test]
 async fn an_export_has_the_original_of_a_file_that_the_service_changed() {
-    let (holder, joiner) = (TestStore::new(), TestStore::new());
+    let holder = TestStore::new();
+    let joiner = TestStore::new();
     let id = holder.base(&holder.release()).await.release;
     let changed = holder.releases().join(id.as_str()).join("noise");
     fs::set_permissions(&changed, Permissions::from_mode(0o644)).unwrap();

@@ -78,7 +78,8 @@ impl Host {
     /// Changes one file, stages the result, and waits for its repair copies.
     async fn stage_next(&self) -> ReleaseId {
         write(&self.source, "bin/serve", "#!/bin/sh\necho next\n", 0o755);
-        let (local, bases) = (open(&self.source), [self.first.clone()]);
+        let local = open(&self.source);
+        let bases = [self.first.clone()];
         let store = self.fixture.store.used_by(&name("web"), false);
         match self.delivery {
             Delivery::Upload => {
@@ -99,7 +100,7 @@ impl Host {
     /// The files of a release that have a further hard link.
     fn linked(&self, release: &ReleaseId) -> Vec<&'static str> {
         let is_linked =
-            |file: &&str| self.path(release, file).metadata().is_ok_and(|found| 1 < found.nlink());
+            |file: &&str| self.path(release, file).metadata().is_ok_and(|found| found.nlink() > 1);
         ["bin/serve", "mode", "moved", "noise", "private", "renamed", "same"]
             .into_iter()
             .filter(is_linked)
@@ -172,7 +173,8 @@ async fn a_service_that_can_write_gets_copies_before_it_starts() {
 #[ignore = "needs root"]
 async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
     for host in hosts(WWW).await {
-        let (next, worker) = (host.stage_next().await, name("worker"));
+        let next = host.stage_next().await;
+        let worker = name("worker");
         let no_room = Limits { reserve_bytes: u64::MAX, ..Limits::default() };
         let full = Store::with_limits(host.fixture.releases(), KEEP, no_room).unwrap();
         let refused = full.grant_access(&next, &worker, None).await.unwrap_err();
@@ -256,7 +258,8 @@ async fn staging_keeps_the_times_of_the_serving_release_and_a_start_renews_those
 #[tokio::test]
 #[ignore = "needs root"]
 async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
-    let (name, flags) = ("security.capability", rustix::fs::XattrFlags::empty());
+    let name = "security.capability";
+    let flags = rustix::fs::XattrFlags::empty();
     let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     for mut host in hosts(WWW).await {
         for program in ["bin/had", "bin/gets"] {

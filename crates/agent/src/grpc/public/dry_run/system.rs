@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_refusal_blocks_the_push_and_a_missing_check_is_reported() {
-        let (mut preview, host) = (v1::PreviewPushResponse::default(), "h1".parse().unwrap());
+        let mut preview = v1::PreviewPushResponse::default();
+        let host = "h1".parse().unwrap();
         Finding::NotChecked("WHY").add_to(&mut preview, &host);
         assert!(preview.exit_code == 0 && preview.troubles[0].reason.contains("not checked, because WHY"));
         Finding::Refused("WHY".into()).add_to(&mut preview, &host);

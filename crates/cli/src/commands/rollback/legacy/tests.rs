@@ -5,7 +5,8 @@ use super::*;
 /// Builds a history of completed rollouts, oldest first. `a` is a push, `<a` a rollback, `!a` a rollback sent as a push,
 /// and `?a` an ordinary push whose reason resembles that of a rollback.
 fn history(words: &str) -> HistoryResponse {
-    let (word, outcome) = (RolloutWord::Ended.into(), Outcome::Completed.into());
+    let word = RolloutWord::Ended.into();
+    let outcome = Outcome::Completed.into();
     let over = v1::RolloutPhase { word, outcome, ..Default::default() };
     let rollout = |(at, word): (usize, &str)| {
         let name = word.trim_start_matches(['<', '!', '?']);

@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn only_files_that_the_hosts_get_are_refused() {
-        let (root, outside) = (release(&[("bin/app", THIN)]), release(&[("sh", THIN)]));
+        let root = release(&[("bin/app", THIN)]);
+        let outside = release(&[("sh", THIN)]);
         symlink(outside.path().join("sh"), root.path().join("bin/serve")).unwrap();
         assert_eq!(refused_program(&root, &[]), None);
         symlink("app", root.path().join("bin/migrate")).unwrap();

@@ -19,7 +19,8 @@ fn call(method: Method, path: &str, query: &str, headers: &[(&str, &str)]) -> Ca
         (name.parse::<HeaderName>().expect("a name"), value.parse().expect("a value"))
     };
     let headers: HeaderMap = headers.iter().map(header).collect();
-    let (path, query) = (path.to_owned(), query.to_owned());
+    let path = path.to_owned();
+    let query = query.to_owned();
     Call {
         service: Service::S3,
         action: String::new(),
@@ -75,7 +76,8 @@ fn the_examples_of_the_manual_are_signed_as_it_says() {
 /// From AWS' test suite for Signature Version 4: `post-x-www-form-urlencoded` and `get-vanilla-query-order-key-case`.
 #[test]
 fn forms_and_addresses_are_signed_as_the_test_suite_has_them() {
-    let (date, secret) = ("20150830T123600Z", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY");
+    let date = "20150830T123600Z";
+    let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
     let common = [("host", "example.amazonaws.com"), ("x-amz-date", date)];
     let of = |call: Call, headers| {
         let call = Call { service: Service::Sts, ..call };
@@ -116,8 +118,10 @@ fn asked(key: &Key, secret: &str, at: SystemTime) -> Call {
 
 #[test]
 fn a_request_is_taken_as_it_was_signed_and_with_the_secret_of_its_key_only() {
-    let (hour, now) = (Duration::from_secs(3600), SystemTime::now());
-    let (account, name) = ("123456789012".to_owned(), "i-1".to_owned());
+    let hour = Duration::from_secs(3600);
+    let now = SystemTime::now();
+    let account = "123456789012".to_owned();
+    let name = "i-1".to_owned();
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().issue(&owner, hour, Duration::ZERO).expect("a key");
     let good = || asked(&key, &key.secret(), now);

@@ -40,8 +40,10 @@ fn presigned(key: &Key, secret: &str, at: SystemTime, more: &str) -> Call {
 
 #[test]
 fn an_address_can_be_signed_in_place_of_headers() {
-    let (hour, now) = (Duration::from_secs(3600), SystemTime::now());
-    let (account, name) = ("123456789012".to_owned(), "i-1".to_owned());
+    let hour = Duration::from_secs(3600);
+    let now = SystemTime::now();
+    let account = "123456789012".to_owned();
+    let name = "i-1".to_owned();
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().make(owner, hour, Duration::ZERO);
     let found = |secret: &str, at, more| {

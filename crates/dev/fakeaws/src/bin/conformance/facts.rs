@@ -14,7 +14,8 @@ pub(crate) struct Raw {
 impl Raw {
     /// The texts of all elements with this name, without those that hold others.
     pub(crate) fn texts(&self, element: &str) -> Vec<&str> {
-        let (open, close) = (format!("<{element}>"), format!("</{element}>"));
+        let open = format!("<{element}>");
+        let close = format!("</{element}>");
         let parts =
             self.body.split(open.as_str()).skip(1).filter_map(|part| part.split(close.as_str()).next());
         parts.map(str::trim).filter(|text| !text.contains('<')).collect()

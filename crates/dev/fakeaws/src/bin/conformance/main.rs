@@ -72,7 +72,8 @@ async fn run(arguments: &Arguments) -> Result<usize> {
         println!("{problem}");
     }
     let verdict = if problems.is_empty() { "ok" } else { "FAILED" };
-    let (differences, count) = (listed.len(), problems.len());
+    let differences = listed.len();
+    let count = problems.len();
     println!("conformance: {verdict}, {calls} calls, {differences} differences listed, {count} problems");
     Ok(count)
 }

@@ -63,7 +63,8 @@ impl World {
         };
         let server = Server::start(Options { settings, ..Options::default() }).await?;
         let control = server.control();
-        let (one_ip, two_ip) = (Ipv4Addr::new(127, 0, 0, 2), Ipv4Addr::new(127, 0, 0, 3));
+        let one_ip = Ipv4Addr::new(127, 0, 0, 2);
+        let two_ip = Ipv4Addr::new(127, 0, 0, 3);
         let (first, port) = service(SocketAddr::from((one_ip, 0))).await?;
         let (second, _) = service(SocketAddr::from((two_ip, port))).await?;
         let mut names = Names::from([("port".to_owned(), port.to_string())]);
@@ -137,7 +138,8 @@ impl World {
         );
         world.made("elb", &delay, "Key").await?;
         for (group, port) in [("ips", 81), ("group", 80)] {
-            let (balancer, group) = (&world.names["balancer"], &world.names[group]);
+            let balancer = &world.names["balancer"];
+            let group = &world.names[group];
             let form = format!(
                 "Action=CreateListener&LoadBalancerArn={balancer}&Protocol=HTTP&Port={port}\
                  &DefaultActions.member.1.Type=forward&DefaultActions.member.1.TargetGroupArn={group}"
@@ -204,7 +206,8 @@ impl World {
 
     /// Registers a target, and waits until it is healthy.
     async fn register(&self, id: &str) -> Result<()> {
-        let (group, port) = (&self.names["group"], &self.names["port"]);
+        let group = &self.names["group"];
+        let port = &self.names["port"];
         let target = format!("&TargetGroupArn={group}&Targets.member.1.Id={id}&Targets.member.1.Port={port}");
         self.made("elb", &format!("Action=RegisterTargets{target}"), "State").await?;
         let began = Instant::now();

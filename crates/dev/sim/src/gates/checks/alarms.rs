@@ -51,7 +51,9 @@ impl Gates {
 
     /// The alarms keep guarding the hosts that a superseded rollout has changed.
     pub(super) fn pass_on_guards(&mut self, applied: &Applied<'_>, old: &Rollout, new: RolloutId) {
-        let (fleet, name, record) = (applied.before, &old.service, self.record.of(old));
+        let fleet = applied.before;
+        let name = &old.service;
+        let record = self.record.of(old);
         // A push to another service can supersede a joint push that has not started.
         let Some(successor) = applied.after.services[name].rollouts.get(&new) else { return };
         let mut running = fleet.declaring(name).filter_map(|(_, here)| here.current.as_ref());
@@ -83,7 +85,8 @@ impl Gates {
         max_gap: u64,
         moment: Moment,
     ) -> Option<(At, At)> {
-        let (mut span, mut newest) = (None, 0);
+        let mut span = None;
+        let mut newest = 0;
         for call in self
             .sources
             .readings(rollout, alarm)
@@ -136,7 +139,8 @@ impl Gates {
         name: &str,
         moment: Moment,
     ) -> Verdict {
-        let (id, service) = (rollout.id, &applied.after.services[&rollout.service]);
+        let id = rollout.id;
+        let service = &applied.after.services[&rollout.service];
         let alarm = service
             .policy
             .alarms
@@ -152,7 +156,7 @@ impl Gates {
         })?;
         let earlier = self.record.of(rollout).predecessors.iter().filter_map(|id| service.rollouts.get(id));
         let was_quiet = earlier.map(AsRef::as_ref).chain([rollout]).any(|watched| {
-            0 < watched.waves && (compares_hosts(alarm) || self.sources.was_quiet(watched, alarm))
+            watched.waves > 0 && (compares_hosts(alarm) || self.sources.was_quiet(watched, alarm))
         });
         require(was_quiet, "P20", || format!("the old alarm {name} stops {id}"))?;
         if rollout.paused.is_some() {

@@ -28,7 +28,7 @@ impl Gates {
                 }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
-                    let is_later = 0 < *wave || exceeds_canary(&self.record, fleet, rollout, hosts);
+                    let is_later = *wave > 0 || exceeds_canary(&self.record, fleet, rollout, hosts);
                     self.record.entry(name, id).awaits_wave = is_later;
                     self.may_start(fleet, rollout, moment)?;
                     self.passes(fleet, rollout, is_later.then_some(GatePoint::Wave), moment)?;
@@ -217,8 +217,8 @@ impl Gates {
         if !service.policy.is_gated() && !self.record.is_frozen {
             return Ok(());
         }
-        let (goes_back, is_down) =
-            (self.record.goes_back(rollout), is_down(fleet, rollout) && point != Some(GatePoint::Done));
+        let goes_back = self.record.goes_back(rollout);
+        let is_down = is_down(fleet, rollout) && point != Some(GatePoint::Done);
         match point {
             _ if goes_back => self.met("gated rollback"),
             _ if is_down => self.met("gated downtime"),
@@ -298,7 +298,8 @@ fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
 /// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never completed.
 fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[HostId]) -> bool {
     let service = &fleet.services[&rollout.service];
-    let (mut earlier, mut added) = (0, 0);
+    let mut earlier = 0;
+    let mut added = 0;
     for (host, here) in
         fleet.declaring(&rollout.service).filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
     {
@@ -308,5 +309,5 @@ fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[Hos
             added += 1;
         }
     }
-    rollout.kind == RolloutKind::Push && 0 < added && service.policy.canary.get() < earlier + added
+    rollout.kind == RolloutKind::Push && added > 0 && service.policy.canary.get() < earlier + added
 }

@@ -31,7 +31,8 @@ impl Gates {
             self.note_fleet_act(applied);
             return Ok(());
         };
-        let (before, after) = (&applied.before.services[name], &applied.after.services[name]);
+        let before = &applied.before.services[name];
+        let after = &applied.after.services[name];
         if before.policy != after.policy {
             if let Some(id) = before.active {
                 self.met("gates change in a rollout");
@@ -78,7 +79,7 @@ impl Gates {
                 self.record.banned.insert(person.clone());
                 let gates =
                     self.record.rollouts.values_mut().flat_map(|record| record.approvers.values_mut());
-                if 0 < gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() {
+                if gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() > 0 {
                     self.met("approver banned");
                 }
             }
@@ -126,7 +127,8 @@ impl Gates {
             "a deployer quarantines a release".into()
         })?;
         for name in revert.also.iter().chain([first]) {
-            let (before, after) = (&applied.before.services[name], &applied.after.services[name]);
+            let before = &applied.before.services[name];
+            let after = &applied.after.services[name];
             if before.rollouts.values().next_back().is_some_and(|last| !last.has_canary()) {
                 self.met("repeated rollback");
             }

@@ -14,7 +14,8 @@ pub(super) fn check(fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verd
         let Act::Plan { service: name, steps, .. } = act else { continue };
         for step in steps {
             let Step::StartWave { rollout: id, hosts } = step else { continue };
-            let (policy, rollout) = (&fleet.services[name].policy, &fleet.services[name].rollouts[id]);
+            let policy = &fleet.services[name].policy;
+            let rollout = &fleet.services[name].rollouts[id];
             if !rollout.has_canary() {
                 continue;
             }

@@ -58,7 +58,7 @@ impl World {
                         format!("the good release {release} is quarantined")
                     });
                 }
-                (EventKind::LevelRaised { level }, _) if SUPPORTED_LEVEL < *level => self.check_level(),
+                (EventKind::LevelRaised { level }, _) if *level > SUPPORTED_LEVEL => self.check_level(),
                 _ if !is_system => (),
                 (EventKind::Granted { to, .. }, id) => {
                     let system = &self.fleet.services[&self.system];
@@ -99,7 +99,8 @@ impl World {
     }
 
     fn check_voters(&mut self, granted: HostNo) {
-        let (names, voters) = (&self.cluster.names, &self.cluster.voters);
+        let names = &self.cluster.names;
+        let voters = &self.cluster.voters;
         let changes =
             |host: HostNo| self.fleet.hosts.get(&names[host]).is_some_and(|it| it.system_change().is_some());
         let is_silent = |host: HostNo| {
@@ -133,7 +134,8 @@ impl World {
             _ => None,
         };
         let wrong = self.fleet.present().find(|(name, _)| {
-            let (host, part) = (host_number(name), rollout.parts.get(*name).map(|part| part.state));
+            let host = host_number(name);
+            let part = rollout.parts.get(*name).map(|part| part.state);
             let node = &self.nodes[host];
             let wanted = rollout.target.as_ref().and_then(|target| self.scenario.system_of(target, host));
             match (part, wanted) {
@@ -193,7 +195,8 @@ impl World {
     pub(in crate::system) fn check_converged(&mut self) {
         let system = &self.fleet.services[&self.system];
         let wrong = self.fleet.declaring(&self.system).find(|(name, here)| {
-            let (host, node) = (host_number(name), &self.nodes[host_number(name)]);
+            let host = host_number(name);
+            let node = &self.nodes[host_number(name)];
             let recorded = here.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
             let is_true = recorded.is_none_or(|it| (it, it) == (node.running, node.default));
             let is_current = system.last_completed().is_none_or(|it| here.current.as_ref() == Some(it));

@@ -53,7 +53,8 @@ impl World {
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
         let has_slot = change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
         self.require(has_slot, "P1", || format!("h{host} performs {action:?} without its slots"));
-        let (node, is_back) = (&mut self.nodes[host], trial.fault.is_some());
+        let node = &mut self.nodes[host];
+        let is_back = trial.fault.is_some();
         let reboots = matches!(action, Action::Reboot { .. });
         node.history.reboots_back += u32::from(reboots && is_back);
         let reboots_back = node.history.reboots_back;
@@ -124,7 +125,8 @@ impl World {
         let node = &self.nodes[host];
         let Some((fence, End::Failed(failure))) = &ledger.ended else { return };
         let Some(trial) = node.trial.as_ref().filter(|it| it.fence == *fence) else { return };
-        let (flaw, is_blamed) = (self.new_flaw(trial), failure.cause == Cause::Release);
+        let flaw = self.new_flaw(trial);
+        let is_blamed = failure.cause == Cause::Release;
         let is_clear = !self.scenario.has_faults && self.scenario.kind == Kind::Nixos;
         let is_right = match flaw {
             _ if self.history.has_flawed_host => true,

@@ -164,7 +164,7 @@ impl World {
 
     /// Draws whether a migration fails for a reason outside its release. The first one is spared.
     pub(in crate::world) fn is_database_away(&mut self, release: &ReleaseId) -> bool {
-        let fails = 0 < self.storage.data.generation() && !self.settling && self.chance.one_in(8);
+        let fails = self.storage.data.generation() > 0 && !self.settling && self.chance.one_in(8);
         if fails {
             self.killed.extend(self.scenario.sharing(0).map(|service| (service, release.clone())));
         }

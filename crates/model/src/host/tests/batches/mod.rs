@@ -210,7 +210,7 @@ fn the_agent_can_be_killed_before_any_effect() {
             rig
         };
         let whole = run(None);
-        assert!(40 < whole.effects);
+        assert!(whole.effects > 40);
         for at in 1..=whole.effects {
             let rig = run(Some(at));
             assert_eq!((&rig.acts, rig.fewest_serving), (&whole.acts, 2), "killed before effect {at}");

@@ -88,7 +88,8 @@ impl Rig {
     }
 
     pub(super) fn assign(&mut self) -> &mut Self {
-        let (revision, assignment) = (Revision(self.now.0), Box::new(self.assignment.clone()));
+        let revision = Revision(self.now.0);
+        let assignment = Box::new(self.assignment.clone());
         self.events.push_back(Event::Assigned { revision, assignment });
         self
     }
@@ -138,7 +139,8 @@ impl Rig {
 
     pub(super) fn crash(&mut self, number: usize) {
         let (fence, release) = self.instances[number].process.started().unwrap();
-        let (release, exit) = (release.clone(), Exit::Code(3));
+        let release = release.clone();
+        let exit = Exit::Code(3);
         self.set_process(number, Process::Exited { release, fence, exit, restarts: 0, note: None });
     }
 
@@ -243,7 +245,8 @@ impl Rig {
     }
 
     fn act(&mut self, effect: &Effect, number: usize) {
-        let (health, one) = (self.health(number), &mut self.instances[number]);
+        let health = self.health(number);
+        let one = &mut self.instances[number];
         let act = match effect {
             Effect::Leave { .. } if one.drained.is_none() => {
                 one.drained = Some(self.now + one.drain);

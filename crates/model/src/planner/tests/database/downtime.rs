@@ -92,7 +92,8 @@ fn a_stopped_host_that_was_silent_goes_first_in_the_next_push() {
     assert_eq!(rig.ask(WEB, Request::Resume), "");
     rig.assert_held("budget_spent");
     rig.play.silent.clear();
-    let (availability, cause) = (Availability::Out, Cause::Surroundings);
+    let availability = Availability::Out;
+    let cause = Cause::Surroundings;
     rig.report(
         2,
         Report::Availability { availability, cause, reason: String::new(), tail: "".into(), of: None },

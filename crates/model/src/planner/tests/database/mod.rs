@@ -271,7 +271,8 @@ impl Rig {
             };
             return (assigned.availability == Availability::Unknown).then_some(back);
         };
-        let (fence, to) = (grant.fence, grant.to.as_ref().map_or("stops", |to| to.id.as_str()));
+        let fence = grant.fence;
+        let to = grant.to.as_ref().map_or("stops", |to| to.id.as_str());
         Some(match grant.phase {
             from @ PhaseKind::Granted => Report::Moved { fence, from, to: PhaseKind::Draining, reason: None },
             PhaseKind::Parked if grant.park => return None,

@@ -100,7 +100,8 @@ fn a_recovery_that_has_lost_a_change_starts_nothing_until_the_next_one() {
     let mut rig = Rig::with_secrets();
     let backup = rig.play.fleet.clone();
     rig.ask(WEB, set("B", &[], false));
-    let (running, last) = (rig.service(WEB).last_completed().cloned(), rig.play.fleet.revision);
+    let running = rig.service(WEB).last_completed().cloned();
+    let last = rig.play.fleet.revision;
     rig.play.fleet = backup;
     (rig.play.fleet.incarnation, rig.play.fleet.revision) = (rig.play.fleet.incarnation.next(1), last);
     for host in [1, 2] {

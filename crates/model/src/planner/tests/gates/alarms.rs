@@ -79,7 +79,7 @@ fn a_flapping_alarm_needs_a_person_until_one_state_lasts() {
         for (round, reading) in [AlarmReading::Firing, other].into_iter().cycle().take(10).enumerate() {
             rig.alarm = Some(reading);
             assert_eq!(rig.wait(40), "baa");
-            assert_eq!(rig.holds() == [("alarm_unknown", true)], 4 <= round, "{round}");
+            assert_eq!(rig.holds() == [("alarm_unknown", true)], round >= 4, "{round}");
         }
         rig.alarm = Some(last);
         assert_eq!(rig.wait(120), releases);

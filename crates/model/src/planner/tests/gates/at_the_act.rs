@@ -101,7 +101,8 @@ fn an_unused_first_grant_is_revoked_by_a_new_gate_or_the_push_of_its_approver() 
     let gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }];
     for request in [push("b", None), Request::SetPolicy { policy: Policy { gates, ..Policy::default() } }] {
         let mut rig = Rig::new(1, |policy| policy.gates = vec![approval(GatePoint::Start)]);
-        let (rollout, host) = (rig.push("b"), "h1".parse::<crate::HostId>().unwrap());
+        let rollout = rig.push("b");
+        let host = "h1".parse::<crate::HostId>().unwrap();
         rig.wait(10);
         rig.approve("olga", rollout);
         let steps = vec![

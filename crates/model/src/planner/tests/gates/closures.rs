@@ -182,7 +182,8 @@ fn the_system_does_not_wait_for_a_first_wave_that_is_held_as_a_later_one() {
     assert_eq!((rig.phase(rollout), rig.service().rollouts[&rollout].waves), ("rolling", 0));
     assert!(rig.holds().contains(&("gate_approval", true)), "{:?}", rig.holds());
     let is_free = |rig: &Rig| {
-        let (Harness { fleet, sightings, now, .. }, name) = (&rig.play, web());
+        let Harness { fleet, sightings, now, .. } = &rig.play;
+        let name = web();
         let index = crate::planner::HostIndex::new(fleet, sightings, *now);
         let planner =
             crate::planner::ServicePlanner::new(fleet, &name, rig.service(), sightings, &index, *now);

@@ -236,7 +236,8 @@ fn a_queued_request_quarantines_the_release_that_it_named() {
     rig.push("c");
     rig.wait(20);
     rig.set_policy(|policy| policy.gates = vec![approval(GatePoint::Start)]);
-    let (from, to) = (Some(release("a").id), Some(release("b").id));
+    let from = Some(release("a").id);
+    let to = Some(release("b").id);
     rig.operate(Request::Revert(Revert { from, to, quarantine: true, ..Revert::default() }));
     assert_eq!(rig.wait(45), "cc");
     rig.approve("bob", rig.service().active.unwrap());

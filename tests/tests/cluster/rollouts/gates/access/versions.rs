@@ -67,7 +67,7 @@ async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Release
     stage.fleet.stop(0).await?;
     stage.fleet.agents[0].program = None;
     stage.fleet.start(0)?;
-    stage.wait_at(0, "the level is raised", |status| !status.stale && 3 <= status.fleet_level).await?;
+    stage.wait_at(0, "the level is raised", |status| !status.stale && status.fleet_level >= 3).await?;
     // The status comes from the leader, and this agent's replica may still lack the new level.
     within("the policy is accepted", async || stage.set_policy(REVIEW).await.ok()).await?;
     says(&stage, "policy show", "review").await.map(drop)
