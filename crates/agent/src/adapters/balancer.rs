@@ -40,7 +40,7 @@ impl Adapters {
     ) -> Arc<dyn Balancer> {
         match settings {
             BalancerSettings::Local { url, group } => {
-                Arc::new(localbalancer::Client::new(url, group).expect("the configuration was checked"))
+                Arc::new(balancerclient::Client::new(url, group).expect("the configuration was checked"))
             }
             BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, leader),
             BalancerSettings::Check(_) => responder.expect("this kind has a responder").clone(),

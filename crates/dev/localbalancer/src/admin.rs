@@ -22,7 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     shared::{InjectedFault, Shared},
-    wire::{ErrorBody, Faults, GroupOptions, TargetName},
+    wire::{ErrorBody, Faults, GroupOptions, TargetName, is_group_name},
 };
 
 const BODY_LIMIT_BYTES: usize = 64 * 1024;
@@ -119,10 +119,6 @@ fn handle_target_call(
     }
 }
 
-/// Group names must be usable as URL path segments.
-pub(crate) fn is_group_name(name: &str) -> bool {
-    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
-}
 
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, (StatusCode, String)> {
     serde_json::from_slice(body).map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 balancer for the demo and for tests, and the [`Client`] that admits and drains targets with it.
+//! A small HTTP/1.1 balancer for the demo and for tests. Agents reach it with the [`Client`].
 //!
 //! Guarantees: each request is sent once, to a registered and healthy target. Every failure is returned to the caller
 //! and counted. A deregistered target gets no new requests, and is removed when its last request ends or its
@@ -15,15 +15,14 @@
 //! - It keeps connections to its targets, so a target that closes idle connections can cause errors.
 
 mod admin;
-mod client;
 mod group;
 mod health;
 pub mod http;
 pub mod proxy;
 mod server;
 mod shared;
-mod wire;
 
-pub use client::{Client, InvalidConfig};
+use balancerclient::wire;
+pub use balancerclient::{Client, InvalidConfig};
 pub use server::{GROUP_HEADER, Options, Server, Tasks};
 pub use wire::{Change, Counters, Faults, GroupOptions, TargetState, TargetView};

@@ -1,6 +1,6 @@
 //! `cargo xtask soak`: plays the seeded scenarios of the cluster tests with many seeds, and stops at the first that fails.
 //!
-//! A scenario is one of the tests in `faults_seeded.rs`, which play the seed that their environment names.
+//! A scenario is one of the tests in `faults/seeded.rs`, which play the seed that their environment names.
 
 use std::{
     path::PathBuf,
@@ -17,7 +17,7 @@ use crate::{build, shell::Shell};
 /// The test binary with the scenarios.
 const CLUSTER: &str = "cluster";
 /// Their module in it.
-const SCENARIOS: &str = "faults_seeded::";
+const SCENARIOS: &str = "faults::seeded::";
 /// What it reads the seed from.
 const SEED: &str = "DEPLOYINATOR_SEED";
 /// So many lines of what a scenario said are shown when it failed.

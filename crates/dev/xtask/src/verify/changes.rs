@@ -17,7 +17,7 @@ use crate::{
 const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
 /// Files that every crate is built with.
 const OF_ALL: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
-const CLUSTER_TESTS: &str = "tests/tests";
+const CLUSTER_TESTS: &str = "tests/tests/cluster";
 const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
 
 /// A fresh clone does not know the last landing, so the commits of the hours before `HEAD` count as new.
@@ -93,7 +93,7 @@ impl Changes {
                 .strip_prefix(&self.root)
                 .is_ok_and(|folder| self.has_crate_of(folder));
         }
-        let module = Path::new(CLUSTER_TESTS).join(test.name.split("::").next().unwrap_or_default());
+        let module = Path::new(CLUSTER_TESTS).join(test.name.split("::").take(2).collect::<PathBuf>());
         self.files.iter().any(|file| file.with_extension("").starts_with(&module))
     }
 }
@@ -124,6 +124,6 @@ mod tests {
             changes.selects(&Test { program: &Program::of(program, folder.as_ref(), &[]), name })
         };
         assert!(selects("api", "/r/crates/api", "a") && !selects("cli/it", "/r/crates/cli", "a"));
-        assert!(selects(CLUSTER, "/r/tests", "logs::a") && !selects(CLUSTER, "/r/tests", "rollout::a"));
+        assert!(selects(CLUSTER, "/r/tests", "observability::logs::a") && !selects(CLUSTER, "/r/tests", "rollout::a"));
     }
 }

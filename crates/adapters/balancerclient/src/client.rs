@@ -6,10 +6,7 @@ use httpclient::{Limits, Method, Request, StatusCode};
 use ports::{Balancer, Fault, FaultKind, Target, TargetHealth};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    admin::is_group_name,
-    wire::{Counters, ErrorBody, Faults, GroupOptions, TargetName, TargetState, TargetView},
-};
+use crate::wire::{Counters, ErrorBody, Faults, GroupOptions, TargetName, TargetState, TargetView, is_group_name};
 
 /// Timeout for a whole call, including the response body.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -183,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_takes_only_what_it_can_use() {
+    fn invalid_url_or_group_is_rejected() {
         assert!(Client::new("http://127.0.0.1:80", "web").is_ok());
         assert!(Client::new("http://[::1]:80/", "web-1.a_b").is_ok());
         for url in ["127.0.0.1:80", "https://h:1", "http://h", "http://h:1/x", "http://a@h:1", "http://"] {

@@ -48,9 +48,9 @@ impl Default for GroupOptions {
 /// Identifies a target in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct TargetName {
-    pub(crate) host: HostId,
-    pub(crate) address: SocketAddr,
+pub struct TargetName {
+    pub host: HostId,
+    pub address: SocketAddr,
 }
 
 /// The status of one target.
@@ -141,8 +141,13 @@ pub struct Faults {
 
 /// The body of an error response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ErrorBody {
-    pub(crate) error: String,
+pub struct ErrorBody {
+    pub error: String,
+}
+
+/// Group names must be usable as URL path segments.
+pub fn is_group_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
 }
 
 mod millis {
