@@ -1,4 +1,4 @@
-//! A certificate for loopback that nobody knows.
+//! A self-signed certificate for loopback.
 
 use std::sync::Arc;
 
@@ -8,34 +8,33 @@ use tokio_rustls::{
     rustls::{ServerConfig, crypto::aws_lc_rs, pki_types::PrivateKeyDer},
 };
 
-/// A certificate for 127.0.0.1, signed by itself, with its key.
+/// A self-signed certificate for 127.0.0.1, with its key.
 pub struct Certificate {
     pem: String,
     acceptor: TlsAcceptor,
 }
 
 impl Certificate {
-    /// A new one, unlike any other.
+    /// Generates a certificate with a fresh key.
     pub fn new() -> Result<Self> {
-        let made =
+        let generated =
             rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).context("make a certificate")?;
-        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .context("choose versions of TLS")?
             .with_no_client_auth();
         let config =
-            config.with_single_cert(vec![made.cert.der().clone()], key).context("use a certificate")?;
-        Ok(Self { pem: made.cert.pem(), acceptor: TlsAcceptor::from(Arc::new(config)) })
+            config.with_single_cert(vec![generated.cert.der().clone()], key).context("use a certificate")?;
+        Ok(Self { pem: generated.cert.pem(), acceptor: TlsAcceptor::from(Arc::new(config)) })
     }
 
-    /// The certificate without its key, for a file of those that are trusted.
+    /// The certificate without its key, for a CA file.
     #[must_use]
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// What answers under it.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         self.acceptor.clone()
     }

@@ -1,4 +1,4 @@
-//! One agent that is expected to end by itself.
+//! Runs an agent that is expected to exit.
 
 use std::{
     fs,
@@ -9,27 +9,27 @@ use std::{
 use anyhow::{Context, Result};
 use tokio::{process::Command, time::timeout};
 
-use crate::stage::PATIENCE;
+use crate::fixture::WAIT_TIMEOUT;
 
-/// One agent that is expected to end by itself.
-pub struct OneDaemon {
+/// An agent invocation that is expected to exit by itself.
+pub struct AgentCommand {
     program: PathBuf,
     /// Its configuration file.
     pub config: PathBuf,
-    /// What is added to its environment.
+    /// Extra environment variables.
     pub environment: Vec<(String, String)>,
 }
 
-/// How it ended.
+/// The result of an [`AgentCommand`].
 #[derive(Debug)]
 pub struct Ended {
     /// Its exit code.
     pub code: i32,
-    /// What it said.
-    pub said: String,
+    /// Its stderr, then its stdout.
+    pub output: String,
 }
 
-impl OneDaemon {
+impl AgentCommand {
     /// `program run --config config`.
     #[must_use]
     pub fn new(program: &Path, config: &Path) -> Self {
@@ -43,28 +43,28 @@ impl OneDaemon {
         Ok(fs::write(&self.config, text.replace(part, with))?)
     }
 
-    /// Runs it until it ends by itself.
-    pub async fn ends(&self) -> Result<Ended> {
-        self.asked_to("run").await
+    /// Runs the agent until it exits.
+    pub async fn run_to_exit(&self) -> Result<Ended> {
+        self.run_subcommand("run").await
     }
 
-    /// Has it check its configuration.
-    pub async fn checks(&self) -> Result<Ended> {
-        self.asked_to("check").await
+    /// Runs the agent's `check` subcommand.
+    pub async fn check(&self) -> Result<Ended> {
+        self.run_subcommand("check").await
     }
 
-    async fn asked_to(&self, verb: &str) -> Result<Ended> {
+    async fn run_subcommand(&self, verb: &str) -> Result<Ended> {
         let mut command = Command::new(&self.program);
         command.envs(self.environment.iter().cloned());
         command.arg(verb).arg("--config").arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
-        let output = timeout(PATIENCE, command.output())
+        let result = timeout(WAIT_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("waited {PATIENCE:?} until the agent ended by itself"))?
+            .with_context(|| format!("waited {WAIT_TIMEOUT:?} until the agent ended by itself"))?
             .context("run the agent")?;
-        let said =
-            String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-        anyhow::ensure!(!said.lines().any(demo::failure::is_panic), "{said}");
-        let code = output.status.code().with_context(|| format!("ended by {}\n{said}", output.status))?;
-        Ok(Ended { code, said })
+        let output =
+            String::from_utf8_lossy(&result.stderr).into_owned() + &String::from_utf8_lossy(&result.stdout);
+        anyhow::ensure!(!output.lines().any(demo::failure::is_panic), "{output}");
+        let code = result.status.code().with_context(|| format!("ended by {}\n{output}", result.status))?;
+        Ok(Ended { code, output })
     }
 }

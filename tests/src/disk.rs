@@ -1,4 +1,4 @@
-//! State directories on small disks of their own, which get full and read-only. For tests that may mount, see [`crate::with_own_mounts`].
+//! State directories on small disks that can be filled or made read-only. Use within [`crate::with_own_mounts`].
 
 use std::{
     fs::{self, File},
@@ -12,7 +12,7 @@ use demo::fleet::Agent;
 
 /// Large enough for the state of a small fleet, and for the reserve that staging leaves.
 const BYTES: u64 = 128 << 20;
-/// As many files.
+/// The number of inodes.
 const FILES: u64 = 2000;
 /// Fills what is left of a disk.
 const BALLAST: &str = "ballast";
@@ -20,7 +20,7 @@ const BALLAST: &str = "ballast";
 /// A disk that holds the state directory of one host, and nothing else.
 #[derive(Debug)]
 pub struct Disk {
-    at: PathBuf,
+    path: PathBuf,
     read_only: Option<PathBuf>,
 }
 
@@ -30,12 +30,12 @@ impl Disk {
         fs::create_dir_all(&agent.state)?;
         let options = format!("size={BYTES},nr_inodes={FILES},mode=700");
         mount(&["-t", "tmpfs", "-o", &options, "tmpfs"], &agent.state)?;
-        Ok(Self { at: agent.state.clone(), read_only: None })
+        Ok(Self { path: agent.state.clone(), read_only: None })
     }
 
     /// Writes until there is no space left.
     pub fn fill(&self) -> Result<()> {
-        self.fill_but(0)
+        self.fill_leaving(0)
     }
 
     /// Fills the disk, and leaves the agent no reserve.
@@ -51,14 +51,14 @@ impl Disk {
 
     /// Frees the space and the inodes that the agent has reserved.
     pub fn remove_reserve(&self) -> Result<()> {
-        remove(&self.at.join("disk-reserve"))
+        remove(&self.path.join("disk-reserve"))
     }
 
-    /// Writes until only so many bytes are free.
-    pub fn fill_but(&self, left: u64) -> Result<()> {
-        let mut file = File::options().create(true).append(true).open(self.at.join(BALLAST))?;
+    /// Writes until only `left` bytes are free.
+    pub fn fill_leaving(&self, left: u64) -> Result<()> {
+        let mut file = File::options().create(true).append(true).open(self.path.join(BALLAST))?;
         let block = vec![0; 4096];
-        let free = || rustix::fs::statvfs(&self.at).map(|disk| disk.f_bavail * disk.f_frsize);
+        let free = || rustix::fs::statvfs(&self.path).map(|disk| disk.f_bavail * disk.f_frsize);
         while left < free()? {
             match file.write_all(&block) {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
@@ -68,55 +68,55 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes files until only `left` more can be made.
+    /// Creates files until only `left` inodes are free.
     pub fn leave_room_for(&self, left: u64) -> Result<()> {
-        let dir = self.at.join("files");
+        let dir = self.path.join("files");
         fs::create_dir_all(&dir)?;
         let mut number = 0;
-        while left < rustix::fs::statvfs(&self.at)?.f_ffree {
+        while left < rustix::fs::statvfs(&self.path)?.f_ffree {
             File::create(dir.join(format!("{number}")))?;
             number += 1;
         }
         Ok(())
     }
 
-    /// Lets nobody write any more who does not have the file open already. What is in `below` is meant, or everything.
+    /// Makes the subdirectory `below` read-only, or the whole disk if it is empty. Open files stay writable.
     pub fn make_read_only(&mut self, below: &str) -> Result<()> {
-        let at = self.at.join(below);
-        let source = at.display().to_string();
-        mount(&["--bind", &source], &at)?;
-        self.read_only = Some(at.clone());
-        mount(&["-o", "remount,bind,ro"], &at)
+        let path = self.path.join(below);
+        let source = path.display().to_string();
+        mount(&["--bind", &source], &path)?;
+        self.read_only = Some(path.clone());
+        mount(&["-o", "remount,bind,ro"], &path)
     }
 
-    /// Takes back what was done to it.
-    pub fn mend(&mut self) -> Result<()> {
-        if let Some(at) = self.read_only.take() {
-            mount(&["-o", "remount,bind,rw"], &at)?;
+    /// Makes the disk writable again, and frees the space and inodes.
+    pub fn repair(&mut self) -> Result<()> {
+        if let Some(path) = self.read_only.take() {
+            mount(&["-o", "remount,bind,rw"], &path)?;
         }
-        remove(&self.at.join(BALLAST))?;
+        remove(&self.path.join(BALLAST))?;
         self.make_room_for_files()
     }
 
-    /// Takes away what [`Self::leave_room_for`] has made.
+    /// Removes the files that [`Self::leave_room_for`] created.
     pub fn make_room_for_files(&self) -> Result<()> {
-        remove(&self.at.join("files"))
+        remove(&self.path.join("files"))
     }
 }
 
-fn mount(arguments: &[&str], at: &Path) -> Result<()> {
-    let output = Command::new("mount").args(arguments).arg(at).stdin(Stdio::null()).output();
+fn mount(arguments: &[&str], path: &Path) -> Result<()> {
+    let output = Command::new("mount").args(arguments).arg(path).stdin(Stdio::null()).output();
     let output = output.context("start mount")?;
     if !output.status.success() {
-        bail!("mount {arguments:?} {}: {}", at.display(), String::from_utf8_lossy(&output.stderr));
+        bail!("mount {arguments:?} {}: {}", path.display(), String::from_utf8_lossy(&output.stderr));
     }
     Ok(())
 }
 
-fn remove(gone: &Path) -> Result<()> {
-    let removed = if gone.is_dir() { fs::remove_dir_all(gone) } else { fs::remove_file(gone) };
+fn remove(path: &Path) -> Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
     match removed {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("mend a disk"),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context("repair a disk"),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! A web server with files, which hands out the rest of one, and breaks off in the middle when it is told to. A bucket is the same.
+//! A file server that supports range requests and can truncate responses. It also stands in for a bucket.
 
 use std::{
     collections::{BTreeMap, hash_map::DefaultHasher},
@@ -28,26 +28,26 @@ pub struct Files {
 #[derive(Default)]
 struct Inner {
     files: BTreeMap<String, Vec<u8>>,
-    breaks_off: usize,
-    rests: usize,
-    answered: usize,
+    truncations_left: usize,
+    range_responses: usize,
+    request_count: usize,
     token: Option<String>,
 }
 
 impl Files {
-    /// On a free port of loopback; it has none yet.
+    /// Starts an empty server on a free loopback port.
     pub async fn start() -> Result<Self> {
         Self::start_at(SocketAddr::from(([127, 0, 0, 1], 0))).await
     }
 
-    /// The same at this address.
+    /// Starts an empty server at `address`.
     pub async fn start_at(address: SocketAddr) -> Result<Self> {
         let (files, listener) = Self::listen("http", address).await?;
-        let serving = files.clone();
+        let server = files.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let serving = serving.clone();
-                tokio::spawn(async move { serving.answer(stream).await });
+                let server = server.clone();
+                tokio::spawn(async move { server.respond(stream).await });
             }
         });
         Ok(files)
@@ -56,13 +56,13 @@ impl Files {
     /// On a free port of loopback, over TLS with this certificate.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (files, listener) = Self::listen("https", SocketAddr::from(([127, 0, 0, 1], 0))).await?;
-        let serving = files.clone();
+        let server = files.clone();
         let acceptor = certificate.acceptor();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let serving = serving.clone();
+                let server = server.clone();
                 let acceptor = acceptor.clone();
-                tokio::spawn(async move { serving.answer(acceptor.accept(stream).await.ok()?).await });
+                tokio::spawn(async move { server.respond(acceptor.accept(stream).await.ok()?).await });
             }
         });
         Ok(files)
@@ -74,13 +74,13 @@ impl Files {
         Ok((Self { scheme, address, inner: Arc::default() }, listener))
     }
 
-    /// Where it is.
+    /// The base URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("{}://{}", self.scheme, self.address)
     }
 
-    /// Has a file from now on, under its own name. Returns its address.
+    /// Serves a file under its own name. Returns its URL.
     pub fn put(&self, file: &Path) -> Result<String> {
         let name = file.file_name().and_then(|name| name.to_str()).context("the name of a file")?;
         let content = fs::read(file).with_context(|| format!("read {}", file.display()))?;
@@ -88,24 +88,24 @@ impl Files {
         Ok(format!("{}/releases/{name}", self.url()))
     }
 
-    /// The next answers, so many, end in the middle.
-    pub fn break_off(&self, times: usize) {
-        self.with(|inner| inner.breaks_off = times);
+    /// Cuts the next `times` responses off halfway.
+    pub fn truncate_responses(&self, times: usize) {
+        self.with(|inner| inner.truncations_left = times);
     }
 
-    /// How often somebody was sent the rest of a file.
+    /// The number of partial responses sent.
     #[must_use]
-    pub fn rests(&self) -> usize {
-        self.with(|inner| inner.rests)
+    pub fn range_responses(&self) -> usize {
+        self.with(|inner| inner.range_responses)
     }
 
-    /// How often somebody asked for a file.
+    /// The number of requests received.
     #[must_use]
-    pub fn answered(&self) -> usize {
-        self.with(|inner| inner.answered)
+    pub fn request_count(&self) -> usize {
+        self.with(|inner| inner.request_count)
     }
 
-    /// From now on it wants this token, in the header `private-token` or the parameter `private_token`.
+    /// Requires this token, in the header `private-token` or the parameter `private_token`.
     pub fn require(&self, token: &str) {
         self.with(|inner| inner.token = Some(token.to_owned()));
     }
@@ -114,7 +114,7 @@ impl Files {
         then(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn answer(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
+    async fn respond(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
         let mut stream = BufReader::new(stream);
         let mut lines = Vec::new();
         loop {
@@ -135,10 +135,10 @@ impl Files {
         };
         let condition = header("if-range").or_else(|| header("if-match"));
         let (head, body) = self.with(|inner| {
-            inner.answered += 1;
-            let shown =
+            inner.request_count += 1;
+            let token =
                 header("private-token").or_else(|| query.strip_prefix("private_token=").map(str::to_owned));
-            if inner.token.is_some() && shown != inner.token {
+            if inner.token.is_some() && token != inner.token {
                 return ("HTTP/1.1 401 Unauthorized\r\ncontent-length: 0\r\n\r\n".to_owned(), Vec::new());
             }
             let Some(file) = inner.files.get(path) else {
@@ -147,14 +147,14 @@ impl Files {
             let mut hasher = DefaultHasher::new();
             file.hash(&mut hasher);
             let tag = format!("\"{:x}\"", hasher.finish());
-            let asked = header("range")
+            let offset = header("range")
                 .and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
-            let from = asked
+            let from = offset
                 .filter(|from| *from < file.len() && condition.as_ref().is_none_or(|wanted| *wanted == tag));
             let mut rest = file[from.unwrap_or_default()..].to_vec();
             let status = match from {
                 Some(from) => {
-                    inner.rests += 1;
+                    inner.range_responses += 1;
                     format!(
                         "206 Partial Content\r\ncontent-range: bytes {from}-{}/{}",
                         file.len() - 1,
@@ -164,8 +164,8 @@ impl Files {
                 None => "200 OK".to_owned(),
             };
             let head = format!("HTTP/1.1 {status}\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n", rest.len());
-            if inner.breaks_off > 0 {
-                inner.breaks_off -= 1;
+            if inner.truncations_left > 0 {
+                inner.truncations_left -= 1;
                 rest.truncate(rest.len() / 2);
             }
             (head, rest)

@@ -1,4 +1,4 @@
-//! A watch that goes on at another agent when one is gone.
+//! A rollout watch that fails over between agents.
 
 use std::net::SocketAddr;
 
@@ -8,9 +8,9 @@ use demo::{failure::missed_deadline, fleet::SERVICE};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
-use crate::{asks::client, stage::PATIENCE};
+use crate::{fixture::WAIT_TIMEOUT, rpc::client};
 
-/// Follows one rollout, at any of some agents; goes on at the next one where it was.
+/// Follows one rollout. If the stream breaks, resumes from its cursor at the next agent.
 pub struct Follower {
     addresses: Vec<SocketAddr>,
     at: usize,
@@ -19,70 +19,70 @@ pub struct Follower {
     stream: Option<Streaming<v1::WatchResponse>>,
     /// Every event, in the order of arrival.
     pub events: Vec<v1::Event>,
-    /// Every gap that was told.
+    /// The number of gaps reported.
     pub gaps: usize,
-    /// How often it went on at another agent.
+    /// The number of failovers.
     pub resumed: usize,
-    /// Every name of a hold that was seen in a picture.
+    /// The names of all holds seen in status snapshots.
     pub holds: std::collections::BTreeSet<String>,
 }
 
 impl Follower {
-    /// Follows `rollout`; connects when something is waited for.
+    /// Follows `rollout`. Connects lazily.
     #[must_use]
     pub fn new(addresses: Vec<SocketAddr>, rollout: u64, after: Option<v1::Cursor>) -> Self {
         let (events, holds) = Default::default();
         Self { addresses, at: 0, rollout, after, stream: None, events, gaps: 0, resumed: 0, holds }
     }
 
-    /// The agent that it follows at.
+    /// The address of the current agent.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.addresses[self.at % self.addresses.len()]
     }
 
-    /// Waits for an event that `picks` takes.
+    /// Waits for an event that satisfies `predicate`.
     ///
     /// # Errors
     /// The deadline passed, or the rollout ended before.
-    pub async fn until(&mut self, what: &str, picks: impl Fn(&v1::Event) -> bool) -> Result<v1::Event> {
-        let look = async {
+    pub async fn until(&mut self, what: &str, predicate: impl Fn(&v1::Event) -> bool) -> Result<v1::Event> {
+        let search = async {
             loop {
                 match self.next().await? {
-                    Item::Event(event) if picks(&event) => return Ok(event),
-                    Item::Ended(ended) => bail!("the rollout ended, and never {what}: {ended:#?}"),
+                    Item::Event(event) if predicate(&event) => return Ok(event),
+                    Item::Ended(ended) => bail!("the rollout ended before {what}: {ended:#?}"),
                     _ => (),
                 }
             }
         };
-        let found = timeout(PATIENCE, look).await;
+        let found = timeout(WAIT_TIMEOUT, search).await;
         found.unwrap_or_else(|_| {
-            Err(missed_deadline(format!("waited {PATIENCE:?} until {what}; seen: {}", self.seen())))
+            Err(missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {what}; seen: {}", self.seen())))
         })
     }
 
-    /// Waits until a host's change gets to `phase`; any host's.
+    /// Waits until any host reaches `phase`, and returns that host.
     pub async fn until_phase(&mut self, phase: v1::HostPhase) -> Result<String> {
         let moved = |event: &v1::Event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == phase);
         let event = self.until(&format!("a host was {}", phase.as_str_name()), moved).await?;
-        event.host.context("a host moved, but which?")
+        event.host.context("the event has no host")
     }
 
     /// Waits for the end.
     pub async fn ended(&mut self) -> Result<v1::Ended> {
-        let look = async {
+        let search = async {
             loop {
                 if let Item::Ended(ended) = self.next().await? {
                     return Ok(ended);
                 }
             }
         };
-        let found = timeout(PATIENCE * 2, look).await;
+        let found = timeout(WAIT_TIMEOUT * 2, search).await;
         let rollout = self.rollout;
         found.unwrap_or_else(|_| {
             Err(missed_deadline(format!(
                 "waited {:?} until rollout {rollout} ended; seen: {}",
-                PATIENCE * 2,
+                WAIT_TIMEOUT * 2,
                 self.seen()
             )))
         })
@@ -96,10 +96,10 @@ impl Follower {
             };
             match stream.message().await {
                 Ok(Some(v1::WatchResponse { item: Some(item) })) => {
-                    self.note(&item);
+                    self.record(&item);
                     return Ok(item);
                 }
-                Ok(Some(_)) => bail!("a message of a watch without content"),
+                Ok(Some(_)) => bail!("empty watch message"),
                 Ok(None) | Err(_) => {
                     self.stream = None;
                     self.at += 1;
@@ -109,7 +109,7 @@ impl Follower {
         }
     }
 
-    fn note(&mut self, item: &Item) {
+    fn record(&mut self, item: &Item) {
         match item {
             Item::Event(event) => {
                 self.after = event.cursor;
@@ -127,8 +127,8 @@ impl Follower {
     async fn connect(&mut self) {
         let request =
             v1::WatchRequest { service: SERVICE.into(), rollout: Some(self.rollout), after: self.after };
-        let asked = async { anyhow::Ok(client(self.address()).await?.watch(request).await?.into_inner()) };
-        match asked.await {
+        let call = async { anyhow::Ok(client(self.address()).await?.watch(request).await?.into_inner()) };
+        match call.await {
             Ok(stream) => self.stream = Some(stream),
             Err(_) => {
                 self.at += 1;
@@ -137,7 +137,7 @@ impl Follower {
         }
     }
 
-    /// What was seen, for a failure's text.
+    /// The events so far, for failure messages.
     #[must_use]
     pub fn seen(&self) -> String {
         let line = |event: &v1::Event| {

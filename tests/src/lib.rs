@@ -1,55 +1,57 @@
-//! What the tests of whole clusters stand on: real agents, keepers and services on loopback, and what they are asked.
+//! Fixtures for cluster tests, which run real agents, keepers and services on loopback.
 //!
-//! Promise: a stage leaves no process behind, however its test ends (interrupted, too: then only its files stay), and touches none of
-//! another one. Every wait has a deadline, and says what it waited for. The programs are built from the current sources.
-//! Absent on purpose: sleeps in place of conditions, and any way into an agent but its API and its signals.
+//! Guarantees: a [`TestFleet`] leaves no process behind, however its test ends, and touches no other fleet's processes.
+//! An interrupted test leaves only files. Every wait has a deadline, and reports what it waited for. The programs are
+//! built from the current sources.
+//!
+//! Out of scope: sleeps in place of conditions, and access to an agent other than through its API and signals.
 
 mod alarms;
-mod asks;
 mod certificate;
+mod cli;
 mod clusters;
 mod daemon;
-mod dice;
 mod disk;
-mod disturbed;
 mod files;
+mod fixture;
 mod follower;
 mod metrics;
-mod mischief;
 mod namespaces;
 mod output;
 mod packing;
 mod pages;
+mod process_faults;
 mod processes;
 mod proxy;
 mod releases;
-mod stage;
-mod typed;
+mod rng;
+mod rpc;
+mod under_load;
 mod units;
 mod userdata;
 mod views;
 mod web;
 
 pub use alarms::{alarm_is_unknown, push_with_policy};
-pub use asks::{by, client, exit_of, next_of};
 pub use certificate::Certificate;
-pub use clusters::{goes_over, show};
-pub use daemon::{Ended, OneDaemon};
-pub use dice::{Dice, seeded};
+pub use cli::{expect_exit, run_cli, run_cli_with, run_ok, wait_for_output};
+pub use clusters::{show, wait_for_new_cluster};
+pub use daemon::{AgentCommand, Ended};
 pub use disk::Disk;
-pub use disturbed::{Disturbed, steps};
 pub use files::Files;
+pub use fixture::{THINK_TIME, TestFleet, WAIT_TIMEOUT, policy, poll_until};
 pub use follower::Follower;
 pub use metrics::{enable_metrics, http, scrape};
-pub use mischief::{Blow, Victim};
 pub use namespaces::{ahead_by_secs, as_pid_1, skipped, with_own_mounts};
 pub use output::Output;
 pub use packing::packed;
 pub use pages::{code_block, code_blocks};
+pub use process_faults::{ProcessFault, Victim};
 pub use processes::{keeper_of, memory_mib, service_pid, service_pids, signal};
-pub use proxy::Wires;
-pub use stage::{PATIENCE, Stage, THINK, policy, within};
-pub use typed::{done, ends_with, says, typed, typed_with};
+pub use proxy::Network;
+pub use rng::{Rng, seeded};
+pub use rpc::{by, client, exit_of, next_of};
+pub use under_load::{RolloutUnderLoad, steps};
 pub use units::copy_system_units;
 pub use userdata::{common, templates, userdata};
 pub use views::{answer, answer_at, hold, host, phase_of, rollout_word, web};

@@ -9,15 +9,15 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{PATIENCE, Stage};
+use crate::{TestFleet, WAIT_TIMEOUT};
 
 /// Each agent has its own loopback address.
 const METRICS_PORT: u16 = 7102;
 
 /// Adds `[metrics]` to each agent's configuration, and returns the addresses.
-pub fn enable_metrics(stage: &Stage) -> Result<Vec<SocketAddr>> {
+pub fn enable_metrics(fixture: &TestFleet) -> Result<Vec<SocketAddr>> {
     let mut addresses = Vec::new();
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         let address = SocketAddr::new(agent.address.ip(), METRICS_PORT);
         let text = fs::read_to_string(&agent.config)?;
         fs::write(&agent.config, format!("{text}\n[metrics]\nlisten = '{address}'\n"))?;
@@ -31,7 +31,7 @@ pub async fn http(address: SocketAddr, request: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
     let mut text = String::new();
     stream.write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes()).await?;
-    timeout(PATIENCE, stream.read_to_string(&mut text)).await??;
+    timeout(WAIT_TIMEOUT, stream.read_to_string(&mut text)).await??;
     let (head, body) = text.split_once("\r\n\r\n").context("the response is incomplete")?;
     Ok((head.split(' ').nth(1).context("the response has no status")?.parse()?, body.to_owned()))
 }

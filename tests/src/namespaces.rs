@@ -1,4 +1,4 @@
-//! Parts of a test in namespaces of their own: what it mounts is gone with its last process, however that ends, and clocks differ.
+//! Runs tests and programs in their own mount, time or PID namespaces.
 
 use std::{
     future::Future,
@@ -9,17 +9,20 @@ use anyhow::{Context, Result, ensure};
 
 /// Set for a test that runs in its own namespace already.
 const INSIDE: &str = "DEPLOYINATOR_OWN_MOUNTS";
-/// Runs `body` where it may mount: the test of this name, with its modules, is started once more, in a namespace of its own.
-pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
-    name: &str,
-    body: impl FnOnce() -> F,
-) -> Result<()> {
+
+/// Runs `body` in a private mount namespace, by re-executing the current test there. Its mounts vanish with its last
+/// process. Call this on the test's own thread, which the harness names after the test.
+pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce() -> F) -> Result<()> {
     if std::env::var_os(INSIDE).is_some() {
         return body().await;
     }
-    // Of another name no test would be run, and that counts as a success.
-    let called = std::thread::current().name().map(str::to_owned).filter(|called| called != "main");
-    ensure!(called.as_deref().is_none_or(|called| called == name), "this test is {called:?}, and not {name}");
+    let name = std::thread::current().name().context("the test's thread has no name")?.to_owned();
+    let program = std::env::current_exe().context("find this program")?;
+    let filter = ["--exact", name.as_str(), "--include-ignored"];
+    // The harness reports success if the filter matches nothing.
+    let listing = Command::new(&program).args(filter).arg("--list").output().context("list the tests")?;
+    let exists = String::from_utf8_lossy(&listing.stdout).contains(&format!("{name}: test"));
+    ensure!(exists, "no test is named {name}");
     let Some(mut command) = namespace(&["--mount", "--propagation", "private"]) else {
         skipped("this machine allows no mounts");
         return Ok(());
@@ -27,8 +30,7 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
     // Build here, so that Cargo does not run in the namespace.
     demo::programs::Programs::find()?;
     command.env_remove("CARGO");
-    command.arg(std::env::current_exe().context("find this program")?);
-    command.args(["--exact", name, "--include-ignored", "--nocapture"]).env(INSIDE, "1");
+    command.arg(program).args(filter).arg("--nocapture").env(INSIDE, "1");
     let mut child = tokio::process::Command::from(command);
     let status =
         child.kill_on_drop(true).status().await.context("start this test in a namespace of its own")?;
@@ -41,7 +43,7 @@ pub fn skipped(why: &str) {
     eprintln!("skipped: {why}");
 }
 
-/// What a program is run under so that its boot-time and monotonic clocks are this far ahead of ours; nothing where nobody may do that.
+/// A command prefix that advances a program's boot-time and monotonic clocks, if this machine allows that.
 #[must_use]
 pub fn ahead_by_secs(seconds: u64) -> Option<Vec<String>> {
     let ahead = seconds.to_string();
@@ -67,7 +69,7 @@ fn words(command: &Command) -> Vec<String> {
     words.map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
-/// `unshare` with these arguments, as far as this user may.
+/// An `unshare` command with these arguments, in a user namespace if necessary. `None` if it is not permitted.
 pub(crate) fn namespace(arguments: &[&str]) -> Option<Command> {
     let as_root: &[&str] = &["--user", "--map-root-user"];
     [&[], as_root].into_iter().find_map(|first| {
@@ -76,9 +78,9 @@ pub(crate) fn namespace(arguments: &[&str]) -> Option<Command> {
             command.args(first).args(arguments).arg("--");
             command
         };
-        let mut tried = command();
-        let tried =
-            tried.arg("true").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        tried.is_ok_and(|status| status.success()).then(command)
+        let mut probe = command();
+        let probe =
+            probe.arg("true").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).status();
+        probe.is_ok_and(|status| status.success()).then(command)
     })
 }

@@ -1,4 +1,4 @@
-//! The command line as it runs on and prints one object a line.
+//! Reads JSON lines from a long-running CLI command.
 
 use std::process::Stdio;
 
@@ -10,20 +10,20 @@ use tokio::{
     time::timeout,
 };
 
-use crate::stage::{PATIENCE, Stage};
+use crate::fixture::{TestFleet, WAIT_TIMEOUT};
 
-/// A command that runs on. It is killed when this is dropped.
+/// A running command. It is killed on drop.
 pub struct Output {
     _child: Child,
     lines: Lines<BufReader<ChildStdout>>,
-    /// Every object that it printed, as far as it was waited for.
+    /// The objects read so far.
     pub seen: Vec<Value>,
 }
 
 impl Output {
-    /// `deployinator ARGUMENTS --output json`, which asks the agents of a stage, in their order.
-    pub fn start(stage: &Stage, arguments: &[&str]) -> Result<Self> {
-        let mut command = tokio::process::Command::from(stage.fleet.cli());
+    /// Starts `deployinator ARGUMENTS --output json` against the fleet's agents, in order.
+    pub fn start(fixture: &TestFleet, arguments: &[&str]) -> Result<Self> {
+        let mut command = tokio::process::Command::from(fixture.fleet.cli());
         command.args(arguments).args(["--output", "json"]).stdin(Stdio::null());
         command.stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("run deployinator")?;
@@ -31,19 +31,19 @@ impl Output {
         Ok(Self { _child: child, lines: BufReader::new(out).lines(), seen: Vec::new() })
     }
 
-    /// Reads on until it printed what `picks` takes.
-    pub async fn until(&mut self, what: &str, picks: impl Fn(&Value) -> bool) -> Result<Value> {
-        let found = timeout(PATIENCE, async {
+    /// Reads until an object satisfies `predicate`.
+    pub async fn until(&mut self, what: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+        let found = timeout(WAIT_TIMEOUT, async {
             while let Some(line) = self.lines.next_line().await? {
                 let item: Value = serde_json::from_str(&line).with_context(|| format!("read {line:?}"))?;
                 self.seen.push(item.clone());
-                if picks(&item) {
+                if predicate(&item) {
                     return Ok(item);
                 }
             }
-            bail!("it ended, and never {what}")
+            bail!("the command exited before {what}")
         });
-        let found = found.await.with_context(|| format!("waited {PATIENCE:?} until {what}")).flatten();
+        let found = found.await.with_context(|| format!("waited {WAIT_TIMEOUT:?} until {what}")).flatten();
         found.with_context(|| format!("seen: {:#?}", &self.seen[self.seen.len().saturating_sub(30)..]))
     }
 }

@@ -1,4 +1,4 @@
-//! Releases as archives, made as people make them.
+//! Packs releases with `deployinator pack`.
 
 use std::{
     fs::{self, File},
@@ -9,19 +9,20 @@ use std::{
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 
-use crate::{Stage, done};
+use crate::{TestFleet, run_ok};
 
-/// More than a connection holds, so that some of it has come when it breaks off, and nothing that could be made smaller.
+/// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received some of it.
 const NOISE_BYTES: u64 = 3 << 20;
 
 /// Packs a good release of this name. Returns its directory and its archive.
-pub async fn packed(stage: &Stage, name: &str) -> Result<(PathBuf, PathBuf)> {
-    let root = PathBuf::from(stage.release(&Recipe::good(name))?);
+pub async fn packed(fixture: &TestFleet, name: &str) -> Result<(PathBuf, PathBuf)> {
+    let root = PathBuf::from(fixture.release(&Recipe::good(name))?);
     let mut noise = Vec::new();
     File::open("/dev/urandom")?.take(NOISE_BYTES).read_to_end(&mut noise)?;
     fs::write(root.join("noise"), noise)?;
-    let said = done(stage, &[], &format!("pack {} -o {}", root.display(), stage.dir().display())).await?;
-    let archive = PathBuf::from(said.trim_end());
-    ensure!(archive.is_file(), "{said:?} is no file");
+    let output =
+        run_ok(fixture, &[], &format!("pack {} -o {}", root.display(), fixture.dir().display())).await?;
+    let archive = PathBuf::from(output.trim_end());
+    ensure!(archive.is_file(), "{output:?} is not a file");
     Ok((root, archive))
 }

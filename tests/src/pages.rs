@@ -10,7 +10,7 @@ pub fn code_blocks<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
     fenced.filter_map(|block| Some(block.split_once('\n')?.1)).collect()
 }
 
-/// The first of them.
+/// The first code block under a second-level heading.
 pub fn code_block<'a>(page: &'a str, heading: &str) -> Result<&'a str> {
     code_blocks(page, heading)
         .first()

@@ -1,4 +1,4 @@
-//! Processes of a stage besides the agents: keepers and services.
+//! Finds the keeper and service processes of a test fleet.
 
 use std::{fs, path::Path};
 
@@ -17,12 +17,12 @@ fn is_keeper(pid: Pid) -> bool {
     arguments.is_ok_and(|arguments| arguments.split(|byte| *byte == 0).nth(1) == Some(b"keeper"))
 }
 
-/// The service on an agent's host, as the system has it.
+/// The pid of the service on an agent's host, from `/proc`.
 pub fn service_pid(agent: &Agent) -> Result<u32> {
     service_pids(agent).first().copied().with_context(|| format!("a service on {}", agent.host))
 }
 
-/// All processes of the service on an agent's host, as the system has them.
+/// All pids of the service on an agent's host, from `/proc`.
 #[must_use]
 pub fn service_pids(agent: &Agent) -> Vec<u32> {
     let service = |pid: &Pid| !is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);

@@ -1,4 +1,4 @@
-//! A web server that says one thing, and counts who looks.
+//! A web server that serves one body and counts requests.
 
 use std::{
     collections::hash_map::DefaultHasher,
@@ -15,9 +15,9 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 
 use crate::Certificate;
-use crate::within;
+use crate::poll_until;
 
-/// A web server that says one thing. It ends with the test's runtime.
+/// A web server that serves one body. It stops with the test's runtime.
 #[derive(Clone)]
 pub struct Web {
     scheme: &'static str,
@@ -27,36 +27,37 @@ pub struct Web {
 
 #[derive(Default)]
 struct Inner {
-    says: Option<String>,
+    body: Option<String>,
     fails: bool,
-    looks: usize,
+    requests: usize,
     unchanged: usize,
-    shows: Option<TlsAcceptor>,
+    acceptor: Option<TlsAcceptor>,
 }
 
 impl Web {
-    /// On a free port of loopback; it says nothing yet.
+    /// Starts on a free loopback port. Responds with 404 until a body is set.
     pub async fn start() -> Result<Self> {
         let (web, listener) = Self::listen("http").await?;
-        let serving = web.clone();
+        let server = web.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let serving = serving.clone();
-                tokio::spawn(async move { serving.answer(stream).await });
+                let server = server.clone();
+                tokio::spawn(async move { server.answer(stream).await });
             }
         });
         Ok(web)
     }
 
-    /// The same over TLS, with this certificate.
+    /// Like [`Self::start`], over TLS with this certificate.
     pub async fn start_tls(certificate: &Certificate) -> Result<Self> {
         let (web, listener) = Self::listen("https").await?;
         web.show(certificate);
-        let serving = web.clone();
+        let server = web.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (serving, shows) = (serving.clone(), serving.with(|inner| inner.shows.clone()));
-                tokio::spawn(async move { serving.answer(shows?.accept(stream).await.ok()?).await });
+                let server = server.clone();
+                let acceptor = server.with(|inner| inner.acceptor.clone());
+                tokio::spawn(async move { server.answer(acceptor?.accept(stream).await.ok()?).await });
             }
         });
         Ok(web)
@@ -68,38 +69,38 @@ impl Web {
         Ok((Self { scheme, authority, inner: Arc::default() }, listener))
     }
 
-    /// Where it is.
+    /// The URL of the body.
     #[must_use]
     pub fn url(&self) -> String {
         format!("{}://{}/web", self.scheme, self.authority)
     }
 
-    /// From now on this is its certificate.
+    /// Replaces the server's certificate.
     pub fn show(&self, certificate: &Certificate) {
-        self.with(|inner| inner.shows = Some(certificate.acceptor()));
+        self.with(|inner| inner.acceptor = Some(certificate.acceptor()));
     }
 
-    /// From now on it says this.
-    pub fn say(&self, text: &str) {
-        self.with(|inner| inner.says = Some(text.to_owned()));
+    /// Sets the response body.
+    pub fn set_body(&self, text: &str) {
+        self.with(|inner| inner.body = Some(text.to_owned()));
     }
 
-    /// From now on it answers 503, or it does not.
+    /// Turns 503 responses on or off.
     pub fn fail(&self, fails: bool) {
         self.with(|inner| inner.fails = fails);
     }
 
-    /// How often somebody was told that nothing has changed.
+    /// The number of 304 responses sent.
     #[must_use]
     pub fn unchanged(&self) -> usize {
         self.with(|inner| inner.unchanged)
     }
 
-    /// Waits until somebody has looked so many times more.
-    pub async fn looked(&self, times: usize) -> Result<()> {
-        let until = self.with(|inner| inner.looks) + times;
-        let enough = async || self.with(|inner| until <= inner.looks).then_some(());
-        within(&format!("somebody has looked {times} times more"), enough).await
+    /// Waits for `times` more requests.
+    pub async fn wait_for_requests(&self, times: usize) -> Result<()> {
+        let until = self.with(|inner| inner.requests) + times;
+        let enough = async || self.with(|inner| inner.requests >= until).then_some(());
+        poll_until(&format!("{times} more requests arrive"), enough).await
     }
 
     fn with<T>(&self, then: impl FnOnce(&mut Inner) -> T) -> T {
@@ -108,32 +109,32 @@ impl Web {
 
     async fn answer(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> Option<()> {
         let mut stream = BufReader::new(stream);
-        let mut known = None;
+        let mut cached_tag = None;
         loop {
             let mut line = String::new();
             stream.read_line(&mut line).await.ok()?;
             match line.trim_end().to_ascii_lowercase().strip_prefix("if-none-match: ") {
-                Some(tag) => known = Some(tag.to_owned()),
+                Some(tag) => cached_tag = Some(tag.to_owned()),
                 None if line.trim_end().is_empty() => break,
                 None => (),
             }
         }
         let answer = self.with(|inner| {
-            inner.looks += 1;
+            inner.requests += 1;
             if inner.fails {
                 return "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n".to_owned();
             }
-            let Some(says) = &inner.says else {
+            let Some(body) = &inner.body else {
                 return "HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n".to_owned();
             };
             let mut hasher = DefaultHasher::new();
-            says.hash(&mut hasher);
+            body.hash(&mut hasher);
             let tag = format!("\"{:x}\"", hasher.finish());
-            if known.as_ref() == Some(&tag) {
+            if cached_tag.as_ref() == Some(&tag) {
                 inner.unchanged += 1;
                 return format!("HTTP/1.1 304 Not Modified\r\netag: {tag}\r\n\r\n");
             }
-            format!("HTTP/1.1 200 OK\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n{says}", says.len())
+            format!("HTTP/1.1 200 OK\r\netag: {tag}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
         });
         stream.get_mut().write_all(answer.as_bytes()).await.ok()?;
         stream.get_mut().shutdown().await.ok()

@@ -1,4 +1,4 @@
-//! A fleet, a balancer in front of it and a place for releases, all of one test.
+//! The main fixture: a fleet, its balancer and a directory for releases.
 
 use std::{
     collections::BTreeMap,
@@ -20,24 +20,23 @@ use localbalancer::{Options, Server};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-mod ending;
+mod faults;
 mod gates;
 mod leaders;
 mod orphans;
-mod scenes;
+mod teardown;
 
 use crate::{
-    asks::{by, client},
     follower::Follower,
+    rpc::{by, client},
     views,
 };
 
-/// Longest wait for anything that a test waits for, on a machine that does much else.
-pub const PATIENCE: Duration = Duration::from_secs(45);
-/// Time between two looks.
-const LOOK: Duration = Duration::from_millis(20);
-/// What each of a load's eight short callers waits after a request: one comes every 3 ms, and the processors are left to the agents.
-pub const THINK: Duration = Duration::from_millis(25);
+/// The timeout of every wait, long enough for a busy machine.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause after each request of a load's eight short callers. One request every 3 ms leaves CPU for the agents.
+pub const THINK_TIME: Duration = Duration::from_millis(25);
 
 /// The extension of the file in which a migration counts its runs.
 const RUNS: &str = "migrations";
@@ -46,7 +45,7 @@ const RUNS: &str = "migrations";
 const TIMERS: &str = "\n[timers]\nheartbeat = \"200ms\"\nelection_min = \"800ms\"\nelection_max = \"1500ms\"\n\
                       sighting = \"250ms\"\nsilent_after = \"2s\"\n";
 
-/// The policy of the tests: short waits. Change what a test is about.
+/// A policy with short waits. Tests override the fields that they exercise.
 #[must_use]
 pub fn policy() -> v1::Policy {
     v1::Policy {
@@ -58,9 +57,9 @@ pub fn policy() -> v1::Policy {
     }
 }
 
-/// A fleet, a balancer in front of it and a place for releases. Dropping it ends every process of it and removes every file, and fails the test if
-/// an agent or a keeper has panicked.
-pub struct Stage {
+/// A fleet, its balancer and a directory for releases. Dropping it kills its processes and removes its files, and
+/// fails the test if an agent or a keeper has panicked.
+pub struct TestFleet {
     /// The agents.
     pub fleet: Fleet,
     /// In front of the fleet, unless the service is headless.
@@ -69,21 +68,21 @@ pub struct Stage {
     dir: ScratchDir,
 }
 
-impl Stage {
+impl TestFleet {
     /// A fleet behind a balancer, configured and not started.
     ///
     /// # Errors
     /// A program is missing, or the balancer cannot be started.
-    pub async fn set(hosts: usize) -> Result<Self> {
+    pub async fn new(hosts: usize) -> Result<Self> {
         let balancer = Server::start(Options::default()).await.context("start the balancer")?;
         Self::build(hosts, Some(balancer), "", "", Fleet::new)
     }
 
-    /// The same, with more lines in the service's configuration.
+    /// Like [`Self::new`], with extra lines in the service's configuration.
     ///
     /// # Errors
     /// A program is missing, or the balancer cannot be started.
-    pub async fn set_with(hosts: usize, service: &str) -> Result<Self> {
+    pub async fn with_service_config(hosts: usize, service: &str) -> Result<Self> {
         let balancer = Server::start(Options::default()).await.context("start the balancer")?;
         Self::build(hosts, Some(balancer), "", service, Fleet::new)
     }
@@ -93,18 +92,18 @@ impl Stage {
         Self::build(hosts, None, extra, "", Fleet::new)
     }
 
-    /// A fleet of instances, which are launched, and behind the load balancer of this account; no agent is started.
+    /// Launches instances behind the load balancer of a fake account. Starts no agent.
     ///
     /// # Errors
     /// A program is missing, or an instance cannot be launched.
     pub async fn in_cloud(hosts: usize, cloud: &Cloud, service: &str) -> Result<Self> {
         let account = Some(cloud.account());
         let shape = Shape { hosts, account, service: service.to_owned(), ..Shape::default() };
-        let stage = Self::of(shape, None, "", Fleet::new)?;
-        for agent in &stage.fleet.agents {
+        let fixture = Self::from_shape(shape, None, "", Fleet::new)?;
+        for agent in &fixture.fleet.agents {
             cloud.launch(agent).await?;
         }
-        Ok(stage)
+        Ok(fixture)
     }
 
     fn build(
@@ -116,10 +115,10 @@ impl Stage {
     ) -> Result<Self> {
         let url = balancer.as_ref().map(Server::admin_url);
         let shape = Shape { hosts, balancer: url, service: service.to_owned(), ..Shape::default() };
-        Self::of(shape, balancer, extra, fleet)
+        Self::from_shape(shape, balancer, extra, fleet)
     }
 
-    fn of(
+    fn from_shape(
         shape: Shape,
         balancer: Option<Server>,
         extra: &str,
@@ -136,22 +135,22 @@ impl Stage {
 
     /// A fleet behind a balancer that has formed; it runs nothing yet.
     pub async fn formed(hosts: usize) -> Result<Self> {
-        let mut stage = Self::set(hosts).await?;
-        stage.fleet.start_all()?;
-        stage.fleet.formed().await?;
-        Ok(stage)
+        let mut fixture = Self::new(hosts).await?;
+        fixture.fleet.start_all()?;
+        fixture.fleet.formed().await?;
+        Ok(fixture)
     }
 
-    /// A fleet behind a balancer that runs release 1 everywhere, and what was pushed.
+    /// A fleet behind a balancer that runs release 1 everywhere. Also returns the push response.
     pub async fn serving(hosts: usize) -> Result<(Self, v1::PushResponse)> {
-        Self::serving_this(hosts, &Recipe::good("release-1")).await
+        Self::serving_recipe(hosts, &Recipe::good("release-1")).await
     }
 
-    /// The same, with a release 1 of one's own.
-    pub async fn serving_this(hosts: usize, recipe: &Recipe) -> Result<(Self, v1::PushResponse)> {
-        let stage = Self::formed(hosts).await?;
-        let first = stage.serve(recipe).await?;
-        Ok((stage, first))
+    /// Like [`Self::serving`], with a custom first release.
+    pub async fn serving_recipe(hosts: usize, recipe: &Recipe) -> Result<(Self, v1::PushResponse)> {
+        let fixture = Self::formed(hosts).await?;
+        let first = fixture.serve(recipe).await?;
+        Ok((fixture, first))
     }
 
     /// Rolls a release out everywhere.
@@ -163,7 +162,7 @@ impl Stage {
         Ok(push)
     }
 
-    /// Where the test may keep files.
+    /// The test's temporary directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
@@ -175,7 +174,7 @@ impl Stage {
         &self.programs.agent
     }
 
-    /// Writes a release; its path is what is pushed.
+    /// Writes a release, and returns the path to push.
     pub fn release(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
         let path = releases::write(&dir, recipe, &self.programs.service, &self.runs_file(&recipe.name))
@@ -230,13 +229,13 @@ impl Stage {
 
     /// Follows a rollout from its start, at any agent but these.
     #[must_use]
-    pub fn watch_without(&self, push: &v1::PushResponse, but: &[usize]) -> Follower {
-        let numbers = (0..self.fleet.agents.len()).filter(|number| !but.contains(number));
+    pub fn watch_without(&self, push: &v1::PushResponse, excluded: &[usize]) -> Follower {
+        let numbers = (0..self.fleet.agents.len()).filter(|number| !excluded.contains(number));
         let addresses = numbers.map(|number| self.fleet.agents[number].address).collect();
         Follower::new(addresses, push.rollout, push.after)
     }
 
-    /// Everything that happened to the service, as one agent knows it.
+    /// All events of the service, from one agent.
     pub async fn events_at(&self, number: usize) -> Result<Vec<v1::Event>> {
         let request = v1::EventsRequest {
             service: Some(SERVICE.into()),
@@ -262,12 +261,12 @@ impl Stage {
         Ok(client.history(request).await?.into_inner().rollouts)
     }
 
-    /// The service's pid on each host, once all of them have told the leader.
+    /// The service's pid on each host, once all have reported it to the leader.
     pub async fn pids(&mut self) -> Result<BTreeMap<String, u32>> {
         let all = |status: &v1::StatusResponse| {
             views::web(status).is_some_and(|web| web.hosts.iter().all(|host| host.pid.is_some()))
         };
-        let status = self.fleet.wait_for("every host has told its pid", PATIENCE, all).await?;
+        let status = self.fleet.wait_for("every host has reported its pid", WAIT_TIMEOUT, all).await?;
         let web = views::web(&status).context("the service")?;
         Ok(web.hosts.iter().filter_map(|host| Some((host.host.clone(), host.pid?))).collect())
     }
@@ -284,10 +283,10 @@ impl Stage {
                     })
             })
         };
-        self.fleet.wait_for(&format!("every host serves {release}"), PATIENCE, settled).await
+        self.fleet.wait_for(&format!("every host serves {release}"), WAIT_TIMEOUT, settled).await
     }
 
-    /// What the service answers on each host, asked directly: its release.
+    /// The release that the service reports on each host, bypassing the balancer.
     pub async fn answers(&self) -> Result<Vec<String>> {
         let mut releases = Vec::new();
         for agent in &self.fleet.agents {
@@ -296,23 +295,23 @@ impl Stage {
         Ok(releases)
     }
 
-    /// Requests on the balancer, until they are stopped.
+    /// Starts sending requests through the balancer.
     pub fn load(&self) -> Result<Load> {
         let balancer = self.balancer.as_ref().context("a balancer")?;
         let options = LoadOptions::new(balancer.data_address());
-        let options = LoadOptions { long_ms: 100..=600, think: THINK, ..options };
+        let options = LoadOptions { long_ms: 100..=600, think: THINK_TIME, ..options };
         Ok(Load::start_for_test(options))
     }
 
-    /// Waits until something holds of the status as one agent answers it, stale or not.
+    /// Waits until one agent's status, which may be stale, satisfies `predicate`.
     pub async fn wait_at(
         &self,
         number: usize,
         what: &str,
-        holds: impl Fn(&v1::StatusResponse) -> bool,
+        predicate: impl Fn(&v1::StatusResponse) -> bool,
     ) -> Result<v1::StatusResponse> {
-        let looked = within(what, async || self.fleet.status_of(number).await.ok().filter(&holds));
-        match looked.await {
+        let polled = poll_until(what, async || self.fleet.status_of(number).await.ok().filter(&predicate));
+        match polled.await {
             Ok(status) => Ok(status),
             Err(error) => {
                 Err(error.context(format!("the status is {:#?}", self.fleet.status_of(number).await)))
@@ -331,14 +330,14 @@ impl Stage {
     }
 }
 
-/// Polls until there is something, and fails with what it waited for.
-pub async fn within<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls until `poll` returns a value. `what` describes the condition in the timeout error.
+pub async fn poll_until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return Ok(found);
         }
-        ensure!(Instant::now() < deadline, missed_deadline(format!("waited {PATIENCE:?} until {what}")));
-        sleep(LOOK).await;
+        ensure!(Instant::now() < deadline, missed_deadline(format!("waited {WAIT_TIMEOUT:?} until {what}")));
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A rollout under load to which something happens, and what it owes all the same.
+//! A rollout under load, and the guarantees that it must keep despite faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,37 +11,37 @@ use demo::{
 };
 
 use crate::{
-    asks::{by, client},
+    fixture::TestFleet,
     follower::Follower,
     processes::service_pid,
-    stage::Stage,
+    rpc::{by, client},
     views,
 };
 
-/// A rollout of release 2 over release 1, with requests on the service all the while.
-pub struct Disturbed {
-    /// What was pushed.
+/// A rollout of release 2 over release 1, under continuous load.
+pub struct RolloutUnderLoad {
+    /// The response to the push.
     pub push: v1::PushResponse,
     /// Follows it from its start.
     pub watch: Follower,
-    /// Whether nobody may have seen the end of a migration: its keeper was killed, or could not write it down.
+    /// Whether the migration's result may be unknown, because its keeper was killed or could not record it.
     pub migration_unseen: bool,
     recipe: Recipe,
     load: Load,
-    /// What every host served before.
+    /// The release that every host served before.
     before: String,
     pids: BTreeMap<String, u32>,
 }
 
-impl Disturbed {
+impl RolloutUnderLoad {
     /// Pushes a release to a fleet that serves another one.
-    pub async fn push(stage: &mut Stage, recipe: Recipe, policy: v1::Policy) -> Result<Self> {
-        let before = stage.answers().await?.pop().context("a host")?;
-        let pids = stage.pids().await?;
-        let load = stage.load()?;
-        let source = stage.release(&recipe)?;
-        let push = stage.push(&source, policy).await?;
-        let watch = stage.watch(&push);
+    pub async fn push(fixture: &mut TestFleet, recipe: Recipe, policy: v1::Policy) -> Result<Self> {
+        let before = fixture.answers().await?.pop().context("a host")?;
+        let pids = fixture.pids().await?;
+        let load = fixture.load()?;
+        let source = fixture.release(&recipe)?;
+        let push = fixture.push(&source, policy).await?;
+        let watch = fixture.watch(&push);
         Ok(Self { push, watch, migration_unseen: false, recipe, load, before, pids })
     }
 
@@ -50,13 +50,13 @@ impl Disturbed {
         Ok(self.push.release.as_ref().context("a release")?.id.clone())
     }
 
-    /// Waits for the end, and checks that it is the promised one: everything on the new release, or on the old one and the new one kept
-    /// from use; one migration; no step twice; no failed request; no service touched that was not to be.
-    pub async fn ends_as_promised(mut self, stage: &mut Stage) -> Result<Vec<v1::Event>> {
+    /// Waits for the rollout to end. Checks that all hosts run the new release, or the old one with the new one
+    /// quarantined; that the migration ran once; and that there was no repeated step, failed request or stray restart.
+    pub async fn verify_outcome(mut self, fixture: &mut TestFleet) -> Result<Vec<v1::Event>> {
         let mut ended = self.watch.ended().await?;
         if self.migration_unseen && ended.exit_code == 3 {
-            self.say_how_the_migration_ended(stage).await?;
-            self.watch = stage.watch(&self.push);
+            self.resolve_migration(fixture).await?;
+            self.watch = fixture.watch(&self.push);
             ended = self.watch.ended().await?;
         }
         let seen = self.watch.seen();
@@ -68,15 +68,15 @@ impl Disturbed {
         ensure!((ended.outcome(), ended.exit_code) == expected, "not {expected:?} but {ended:#?}{seen}");
         let pushed = self.release()?;
         let last = if self.recipe.bad.is_some() { self.before.clone() } else { pushed.clone() };
-        let status = stage.all_on(&last).await?;
-        let answers: BTreeSet<String> = stage.answers().await?.into_iter().collect();
+        let status = fixture.all_on(&last).await?;
+        let answers: BTreeSet<String> = fixture.answers().await?.into_iter().collect();
         ensure!(answers == BTreeSet::from([last.clone()]), "not all serve {last}: {answers:?}");
         let web = views::web(&status).context("the service")?;
-        let kept_from_use = web.quarantine.iter().any(|kept| kept.release == pushed);
-        ensure!(kept_from_use == self.recipe.bad.is_some(), "kept from use: {kept_from_use}; {status:#?}");
-        let runs = stage.migrations_of(&self.recipe.name);
+        let quarantined = web.quarantine.iter().any(|entry| entry.release == pushed);
+        ensure!(quarantined == self.recipe.bad.is_some(), "quarantined: {quarantined}; {status:#?}");
+        let runs = fixture.migrations_of(&self.recipe.name);
         ensure!(runs == 1, "the migration was run {runs} times{seen}");
-        self.check_processes(stage)?;
+        self.check_processes(fixture)?;
         self.check_steps()?;
         let totals = self.load.stop().await;
         ensure!(totals.failed == 0, "requests failed: {totals:#?}{seen}");
@@ -84,17 +84,17 @@ impl Disturbed {
         Ok(self.watch.events)
     }
 
-    /// What an operator does about a migration whose end nobody saw.
-    async fn say_how_the_migration_ended(&self, stage: &mut Stage) -> Result<()> {
-        let status = stage.fleet.status().await?;
+    /// Resolves a migration with an unknown result, as an operator would.
+    async fn resolve_migration(&self, fixture: &mut TestFleet) -> Result<()> {
+        let status = fixture.fleet.status().await?;
         let release = self.release()?;
         let web = views::web(&status).context("the service")?;
-        let unknown = |known: &&v1::Migration| {
-            known.release == release
-                && known.state.as_ref().is_some_and(|state| state.word() == v1::MigrationWord::Unknown)
+        let unknown = |migration: &&v1::Migration| {
+            migration.release == release
+                && migration.state.as_ref().is_some_and(|state| state.word() == v1::MigrationWord::Unknown)
         };
         ensure!(
-            web.migrations.iter().any(|known| unknown(&known)),
+            web.migrations.iter().any(|migration| unknown(&migration)),
             "halted over something else: {status:#?}"
         );
         let failed = self.recipe.bad == Some(Bad::Migrate);
@@ -105,14 +105,14 @@ impl Disturbed {
             verdict: verdict.into(),
             by: by("looked at the database"),
         };
-        let number = stage.fleet.agents.iter().position(Agent::runs).context("an agent that runs")?;
-        client(stage.fleet.agents[number].address).await?.resolve_migration(request).await?;
+        let number = fixture.fleet.agents.iter().position(Agent::runs).context("an agent that runs")?;
+        client(fixture.fleet.agents[number].address).await?.resolve_migration(request).await?;
         Ok(())
     }
 
-    /// A service was started anew exactly where a change was granted.
-    fn check_processes(&self, stage: &Stage) -> Result<()> {
-        for agent in &stage.fleet.agents {
+    /// Checks that the service restarted only on hosts that were granted a change.
+    fn check_processes(&self, fixture: &TestFleet) -> Result<()> {
+        for agent in &fixture.fleet.agents {
             let pid = service_pid(agent)?;
             let granted =
                 |event: &&v1::Event| event.kind == "granted" && event.host.as_ref() == Some(&agent.host);
@@ -120,7 +120,7 @@ impl Disturbed {
             let before = self.pids.get(&agent.host).copied();
             ensure!(
                 changed || before == Some(pid),
-                "the service on {} was {before:?} and is {pid}, and nobody was to change it{}",
+                "the service on {} was {before:?} and is {pid}, but no change was granted{}",
                 agent.host,
                 self.watch.seen()
             );
@@ -133,14 +133,14 @@ impl Disturbed {
         let hosts: BTreeSet<&String> = self.pids.keys().collect();
         for (host, step) in hosts.into_iter().flat_map(|host| STEPS.map(|step| (host, step))) {
             let times = steps(&self.watch.events, host, step);
-            let well = if self.recipe.bad.is_none() { times == 1 } else { times <= 1 };
-            ensure!(well, "{host} was {} {times} times{}", step.as_str_name(), self.watch.seen());
+            let valid = if self.recipe.bad.is_none() { times == 1 } else { times <= 1 };
+            ensure!(valid, "{host} was {} {times} times{}", step.as_str_name(), self.watch.seen());
         }
         Ok(())
     }
 }
 
-/// The steps of a change that disturb somebody.
+/// The phases of a change that affect traffic.
 const STEPS: [HostPhase; 4] =
     [HostPhase::Draining, HostPhase::Stopping, HostPhase::Starting, HostPhase::Soaking];
 

@@ -1,4 +1,4 @@
-//! Raw calls to one agent, and what a refusal says.
+//! Raw gRPC calls to one agent, and the metadata of its errors.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ pub async fn client(address: SocketAddr) -> Result<DeployinatorClient<api::Signi
     Ok(DeployinatorClient::new(channel).max_decoding_message_size(api::MESSAGE_LIMIT_BYTES))
 }
 
-/// Whoever asks in a test.
+/// The operator that test requests are attributed to.
 #[must_use]
 pub fn by(reason: &str) -> Option<v1::Operator> {
     Some(v1::Operator { name: "test".into(), reason: reason.into(), caller: None })

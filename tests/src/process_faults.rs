@@ -1,4 +1,4 @@
-//! What happens to agents and keepers at random moments.
+//! Kills and freezes agents and keepers at random moments.
 
 use std::{fmt, time::Duration};
 
@@ -7,9 +7,9 @@ use demo::fleet::Agent;
 use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep_until};
 
-use crate::{dice::Dice, processes, stage::Stage};
+use crate::{fixture::TestFleet, processes, rng::Rng};
 
-/// Who is hit.
+/// The target of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
     /// The agent of a host. It is started again, as the system would.
@@ -22,84 +22,84 @@ pub enum Victim {
     AllAgents,
 }
 
-/// One blow: when, after the one before; to whom; and how long an agent stays down or frozen.
+/// A scheduled kill or freeze.
 #[derive(Debug, Clone, Copy)]
-pub struct Blow {
-    /// Time since the blow before.
+pub struct ProcessFault {
+    /// The delay after the previous fault.
     pub after: Duration,
-    /// Who is hit.
+    /// The processes to signal.
     pub victim: Victim,
-    /// SIGKILL or SIGSTOP.
-    pub deadly: bool,
+    /// SIGKILL if true, otherwise SIGSTOP.
+    pub kill: bool,
     /// Time until the agent is started again, or thaws.
     pub pause: Duration,
 }
 
-impl fmt::Display for Blow {
+impl fmt::Display for ProcessFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { after, victim, deadly, pause } = self;
-        let verb = if *deadly { "kill" } else { "freeze" };
+        let Self { after, victim, kill, pause } = self;
+        let verb = if *kill { "kill" } else { "freeze" };
         write!(f, "after {after:?} {verb} {victim:?} for {pause:?}")
     }
 }
 
-impl Blow {
+impl ProcessFault {
     /// One to four kills of agents and keepers in a fleet of `hosts`.
     #[must_use]
-    pub fn kills(dice: &mut Dice, hosts: usize) -> Vec<Self> {
-        let count = dice.number(1..=4);
+    pub fn kills(rng: &mut Rng, hosts: usize) -> Vec<Self> {
+        let count = rng.number(1..=4);
         let mut kill = || {
-            let host = dice.index(hosts);
-            let victim = match dice.number(1..=10) {
+            let host = rng.index(hosts);
+            let victim = match rng.number(1..=10) {
                 1..=5 => Victim::Agent(host),
                 6..=7 => Victim::Keeper(host),
                 8..=9 => Victim::Both(host),
                 _ => Victim::AllAgents,
             };
-            Self { after: dice.millis(0..=2500), victim, deadly: true, pause: dice.millis(0..=1500) }
+            Self { after: rng.millis(0..=2500), victim, kill: true, pause: rng.millis(0..=1500) }
         };
         (0..count).map(|_| kill()).collect()
     }
 
     /// One to three freezes of agents in a fleet of `hosts`, some longer than every timeout.
     #[must_use]
-    pub fn freezes(dice: &mut Dice, hosts: usize) -> Vec<Self> {
-        let count = dice.number(1..=3);
+    pub fn freezes(rng: &mut Rng, hosts: usize) -> Vec<Self> {
+        let count = rng.number(1..=3);
         let mut freeze = || {
-            let victim = Victim::Agent(dice.index(hosts));
-            Self { after: dice.millis(0..=2000), victim, deadly: false, pause: dice.millis(50..=7000) }
+            let victim = Victim::Agent(rng.index(hosts));
+            Self { after: rng.millis(0..=2000), victim, kill: false, pause: rng.millis(50..=7000) }
         };
         (0..count).map(|_| freeze()).collect()
     }
 
-    /// Deals it, and waits until whoever was hit is there again.
+    /// Injects the fault, then restarts or resumes the affected agents.
     ///
     /// # Errors
     /// An agent cannot be started, or had ended by itself.
-    pub async fn deal(&self, stage: &mut Stage) -> Result<()> {
+    pub async fn inject(&self, fixture: &mut TestFleet) -> Result<()> {
         sleep_until(Instant::now() + self.after).await;
         eprintln!("{self}");
         let hosts = match self.victim {
             Victim::Agent(host) | Victim::Both(host) => vec![host],
             Victim::Keeper(_) => Vec::new(),
-            Victim::AllAgents => (0..stage.fleet.agents.len()).collect(),
+            Victim::AllAgents => (0..fixture.fleet.agents.len()).collect(),
         };
         if let Victim::Keeper(host) | Victim::Both(host) = self.victim {
-            kill_keeper(&stage.fleet.agents[host]);
+            kill_keeper(&fixture.fleet.agents[host]);
         }
         for &host in &hosts {
-            if self.deadly {
-                stage.fleet.kill(host)?;
+            if self.kill {
+                fixture.fleet.kill(host)?;
             } else {
-                stage.fleet.signal(host, Signal::STOP)?;
+                fixture.fleet.signal(host, Signal::STOP)?;
             }
         }
         sleep_until(Instant::now() + self.pause).await;
         for host in hosts {
-            if self.deadly {
-                stage.fleet.start(host)?;
+            if self.kill {
+                fixture.fleet.start(host)?;
             } else {
-                stage.fleet.signal(host, Signal::CONT)?;
+                fixture.fleet.signal(host, Signal::CONT)?;
             }
         }
         Ok(())
@@ -110,7 +110,7 @@ impl Blow {
 fn kill_keeper(agent: &Agent) {
     let keeper: Option<Pid> = processes::keeper_of(agent).ok();
     if let Some(keeper) = keeper {
-        // It may be gone by now, which is as wanted.
+        // It may already have exited.
         let _ = processes::signal(keeper, Signal::KILL);
     }
 }

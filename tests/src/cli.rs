@@ -1,0 +1,67 @@
+//! Runs the CLI against a test fleet.
+
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
+use tokio::time::timeout;
+
+use crate::fixture::{TestFleet, WAIT_TIMEOUT, poll_until};
+
+/// Runs `deployinator ARGUMENTS` against the agents `at`. Returns the exit code, and stdout followed by stderr.
+pub async fn run_cli(fixture: &TestFleet, at: &[usize], arguments: &str) -> Result<(i32, String)> {
+    run_cli_with(fixture, &[], at, arguments).await
+}
+
+/// Like [`run_cli`], with extra environment variables, such as the caller's credentials.
+pub async fn run_cli_with(
+    fixture: &TestFleet,
+    environment: &[(String, String)],
+    at: &[usize],
+    arguments: &str,
+) -> Result<(i32, String)> {
+    let mut command = fixture.fleet.cli();
+    demo::cloud::without_own_account(&mut command);
+    let mut command = tokio::process::Command::from(command);
+    command.env("XDG_CONFIG_HOME", fixture.dir()).envs(environment.iter().cloned());
+    let agents: Vec<String> =
+        at.iter().map(|number| fixture.fleet.agents[*number].address.to_string()).collect();
+    command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("USER", "ann");
+    command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
+    let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
+    let output = output.with_context(|| format!("waited until `{arguments}` ended"))??;
+    let text =
+        format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    Ok((output.status.code().context("an exit code")?, text))
+}
+
+/// Like [`run_cli`], but requires exit code 0.
+pub async fn run_ok(fixture: &TestFleet, at: &[usize], arguments: &str) -> Result<String> {
+    let (code, text) = run_cli(fixture, at, arguments).await?;
+    ensure!(code == 0, "`{arguments}` ended with {code}: {text}");
+    Ok(text)
+}
+
+/// Like [`run_cli_with`] at one agent, but requires this exit code and this text in the output.
+pub async fn expect_exit(
+    fixture: &TestFleet,
+    environment: &[(String, String)],
+    at: usize,
+    arguments: &str,
+    (code, expected): (i32, &str),
+) -> Result<String> {
+    let (actual, output) = run_cli_with(fixture, environment, &[at], arguments).await?;
+    ensure!(
+        actual == code && output.contains(expected),
+        "`{arguments}` exited with {actual}, expected {code} and {expected:?}: {output}"
+    );
+    Ok(output)
+}
+
+/// Repeats a command at the first agent until its output has these words.
+pub async fn wait_for_output(fixture: &TestFleet, arguments: &str, words: &str) -> Result<String> {
+    let output = async || run_cli(fixture, &[0], arguments).await.ok().map(|(_, output)| output);
+    poll_until(&format!("`{arguments}` says {words:?}"), async || {
+        output().await.filter(|output| output.contains(words))
+    })
+    .await
+}
