@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_checked_where_they_enter() {
+    fn ids_are_validated_on_parse_and_deserialize() {
         for bad in ["", "a b", "a/b", "ü", &"x".repeat(129)] {
             assert!(bad.parse::<NodeId>().is_err(), "{bad:?} was accepted");
             assert!(serde_json::from_value::<NodeId>(bad.into()).is_err(), "{bad:?} was read");

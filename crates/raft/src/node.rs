@@ -317,7 +317,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn a_store_that_fails_stops_the_node_and_says_why() {
+    async fn store_failure_stops_node_with_reason() {
         Runtime::scope(1, fail()).await;
     }
 

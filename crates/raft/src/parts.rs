@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_state_is_whole_in_order_and_as_it_was_sent_or_not_there() {
+    async fn finish_requires_all_parts_and_valid_checksum() {
         let parts = SnapshotBuffer::new(LONG);
         let small = parts.finish(&of(1, "a", 3), 0, b"all".to_vec(), &sum("all"));
         assert_eq!(small, Ok(b"all".to_vec()), "a small one has no parts");
@@ -178,7 +178,7 @@ mod tests {
         let whole = sum("onetwo!");
         assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
-        assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "twice is once");
+        assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "a repeated part is ignored");
         assert_eq!(parts.finish(&of(1, "a", 10), 9, b"!".to_vec(), &whole), Err(PartError::Missing));
         assert_eq!(parts.finish(&of(1, "b", 7), 6, b"!".to_vec(), &whole), Err(PartError::Missing));
         assert_eq!(parts.finish(&a, 6, b"!".to_vec(), &whole), Ok(b"onetwo!".to_vec()));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn no_more_is_held_than_was_announced_and_no_more_is_announced_than_is_taken() {
+    async fn announced_size_and_limit_are_enforced() {
         let parts = SnapshotBuffer::new(LONG);
         let huge = STATE_LIMIT_BYTES + 1;
         assert_eq!(parts.take(&of(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_begins_ends_what_was_there_unless_he_was_deposed() {
+    async fn new_transfer_replaces_old_unless_deposed() {
         let parts = SnapshotBuffer::new(LONG);
         parts.take(&of(1, "a", 6), 0, b"one").unwrap();
         assert_eq!(parts.take(&of(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_nobody_goes_on_with_is_forgotten() {
+    async fn abandoned_transfer_expires() {
         let parts = SnapshotBuffer::new(Duration::from_millis(200));
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
         let deadline = Instant::now() + LONG / 60;
@@ -230,7 +230,7 @@ mod tests {
             assert!(Instant::now() < deadline, "deadline has elapsed: it is still there");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "and is begun again by whoever wants it");
+        assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
         // A new transfer gets a fresh timeout.
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
         let slot = parts.slot();

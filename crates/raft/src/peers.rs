@@ -187,7 +187,7 @@ mod tests {
 
     /// The distinction matters because openraft backs off only for an unreachable peer.
     #[tokio::test]
-    async fn a_peer_that_is_late_is_not_taken_for_one_that_is_away() {
+    async fn slow_peer_is_timed_out_not_unreachable() {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = incoming.local_addr().unwrap();
         tokio::spawn(

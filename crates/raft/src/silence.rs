@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_silent_for_three_election_timeouts_out_of_four_once_its_lease_is_over() {
+    fn expired_leader_is_silent_three_timeouts_in_four() {
         for (eighths, silent) in [
             (0, false),
             (7, false),
@@ -88,7 +88,7 @@ mod tests {
             (63, true),
             (64, false),
         ] {
-            assert_eq!(due(eighths), silent, "{eighths} eighths after its quorum was heard");
+            assert_eq!(due(eighths), silent, "{eighths} eighths after quorum contact");
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_of_others_falls_silent_and_a_new_one_has_time_to_be_heard() {
+    fn only_leader_without_quorum_contact_goes_silent() {
         let timers = Timers::default();
         let silence = Silence::default();
         let start = Instant::now();
@@ -126,15 +126,15 @@ mod tests {
         silence.update(&status(Role::Leader, 1, &["a", "b"], None), start);
         assert!(!silence.is_due(&timers, start), "it was elected a moment ago");
         silence.update(&status(Role::Leader, 1, &["a", "b"], None), later);
-        assert!(silence.is_due(&timers, later), "nobody has answered since");
+        assert!(silence.is_due(&timers, later), "no response since the election");
         silence.update(&status(Role::Leader, 1, &["a", "b"], Some(later)), later);
         assert!(!silence.is_due(&timers, later), "a quorum has answered");
 
         let end = later + timers.election_max;
         silence.update(&status(Role::Leader, 1, &["a", "b", "c"], None), end);
-        assert!(!silence.is_due(&timers, end), "of these voters none can have answered yet");
+        assert!(!silence.is_due(&timers, end), "the voters have just changed");
         silence.update(&status(Role::Leader, 1, &["a"], None), end);
-        assert!(!silence.is_due(&timers, end + timers.election_max), "it needs nobody");
+        assert!(!silence.is_due(&timers, end + timers.election_max), "it is the only voter");
         silence.update(&status(Role::Follower, 2, &["a", "b"], None), end);
         assert!(!silence.is_due(&timers, end + timers.election_max), "it does not lead");
     }

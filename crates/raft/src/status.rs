@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_leaving_until_it_is_committed_that_it_votes_no_more() {
+    fn voter_is_leaving_until_removal_commits() {
         let mut metrics = Metrics::<Tally>::new_initial("a".parse().unwrap());
         let mut seen = |newest: &[&[&str]], committed: &[&[&str]]| {
             metrics.membership_config = membership(newest);
@@ -217,7 +217,7 @@ mod tests {
         let both: &[&[&str]] = &[&["a"], &["b"]];
         let new: &[&[&str]] = &[&["b"]];
         assert_eq!(seen(both, &[&["a"]]), ["a b", ""]);
-        assert_eq!(seen(new, both), ["b", "a"], "what says so may still be lost");
+        assert_eq!(seen(new, both), ["b", "a"], "the removal is not committed");
         assert_eq!(seen(new, new), ["b", ""]);
     }
 }

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_channel_that_is_used_stays_and_one_that_is_not_is_given_up() {
+    async fn only_idle_channels_are_closed() {
         let timers = Timers::default();
         let channels = Channels::new(plaintext(), timers.clone());
         let call =

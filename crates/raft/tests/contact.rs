@@ -8,27 +8,27 @@ use tokio::time::{Instant, sleep};
 async fn until_active(group: &Group, what: &str, wanted: &[&NodeId]) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let part: Vec<&NodeId> =
+        let active: Vec<&NodeId> =
             group.hosts.iter().filter(|(_, host)| host.node.takes_part()).map(|(name, _)| name).collect();
-        if part == wanted {
+        if active == wanted {
             return;
         }
         assert!(
             Instant::now() < deadline,
-            "deadline has elapsed: not within {WAIT_TIMEOUT:?}: {what}; these take part: {part:?}"
+            "deadline has elapsed: not within {WAIT_TIMEOUT:?}: {what}; active: {active:?}"
         );
         sleep(group.timers.heartbeat).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_is_replaced_while_it_lives_notices_that_it_has_no_part_any_more() {
+async fn replaced_voter_detects_its_removal() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let leader = group.leader().await;
     let gone = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     group.start("d").await;
-    until_active(&group, "an empty node has no part", &[&id("a"), &id("b"), &id("c")]).await;
+    until_active(&group, "an empty node is inactive", &[&id("a"), &id("b"), &id("c")]).await;
 
     let node = group.hosts[&leader].node.clone();
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
@@ -38,8 +38,8 @@ async fn a_voter_that_is_replaced_while_it_lives_notices_that_it_has_no_part_any
     let wanted: Vec<&NodeId> = voters.iter().collect();
     until_active(&group, "the replaced voter has noticed", &wanted).await;
     // The removed node was not notified, so its own membership still includes it.
-    let told = group.hosts[&gone].node.status().borrow().clone();
-    assert!(told.address(&gone).is_some(), "{told:?}");
+    let status = group.hosts[&gone].node.status().borrow().clone();
+    assert!(status.address(&gone).is_some(), "{status:?}");
 
     // Heartbeats keep the other nodes active while the group is idle, and the removed node can rejoin.
     sleep(group.timers.election_max * 4).await;
@@ -50,24 +50,24 @@ async fn a_voter_that_is_replaced_while_it_lives_notices_that_it_has_no_part_any
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_takes_part_in_a_group_without_a_majority_until_it_is_back() {
+async fn nodes_are_inactive_without_a_majority() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let leader = group.leader().await;
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
     group.kill(&others[0]).await;
-    group.wires.cut(&others[1]);
+    group.network.cut(&others[1]);
     until_active(&group, "a leader without a quorum and a voter without a leader notice", &[]).await;
-    group.wires.heal(&others[1]);
+    group.network.heal(&others[1]);
     let mut back = [&leader, &others[1]];
     back.sort();
     until_active(&group, "two of three are a majority", &back).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_alone_takes_part() {
+async fn single_voter_is_active() {
     let group = Group::formed(["a"]).await;
     group.commit(Order::Add(1)).await;
     sleep(group.timers.election_max * 4).await;
-    until_active(&group, "it is all there is", &[&id("a")]).await;
+    until_active(&group, "the only voter is active", &[&id("a")]).await;
 }

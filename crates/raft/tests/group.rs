@@ -7,7 +7,7 @@ use raft::{BootstrapError, ProposeError, Role, Timers};
 use tokio::time::Instant;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_is_elected_and_the_others_name_it() {
+async fn followers_know_the_elected_leader() {
     let group = Group::formed(["a", "b", "c"]).await;
     let leader = group.leader().await;
     let revision = group.commit(Order::Add(2)).await;
@@ -34,7 +34,7 @@ async fn a_leader_is_elected_and_the_others_name_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_is_formed_once_and_of_those_listed() {
+async fn bootstrap_works_once_and_requires_membership() {
     let mut group = Group::new();
     group.start("a").await;
     let host = group.host("a");
@@ -43,8 +43,8 @@ async fn a_group_is_formed_once_and_of_those_listed() {
     let refused = host.node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: None });
 
-    let strangers = BTreeMap::from([(id("b"), host.address)]);
-    assert_eq!(host.node.bootstrap(strangers).await, Err(BootstrapError::NotAMember { node: id("a") }));
+    let others = BTreeMap::from([(id("b"), host.address)]);
+    assert_eq!(host.node.bootstrap(others).await, Err(BootstrapError::NotAMember { node: id("a") }));
     let alone = BTreeMap::from([(id("a"), host.address)]);
     host.node.bootstrap(alone.clone()).await.unwrap();
     assert_eq!(host.node.bootstrap(alone).await, Err(BootstrapError::Initialised));
@@ -52,7 +52,7 @@ async fn a_group_is_formed_once_and_of_those_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_alone_keeps_its_state_over_restarts() {
+async fn single_node_keeps_state_across_restarts() {
     let mut group = Group::formed(["a"]).await;
     for round in 1..=3 {
         let revision = group.commit(Order::Add(1)).await;
@@ -64,7 +64,7 @@ async fn one_node_alone_keeps_its_state_over_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_group_outlives_its_leader_and_the_leader_comes_back() {
+async fn group_survives_leader_crash_and_restart() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let old = group.leader().await;
@@ -82,7 +82,7 @@ async fn the_group_outlives_its_leader_and_the_leader_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_crash_and_come_back_with_all_that_was_acknowledged() {
+async fn commits_survive_crash_of_all_nodes() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     for _ in 0..20 {
         group.commit(Order::Add(1)).await;
@@ -98,23 +98,23 @@ async fn all_nodes_crash_and_come_back_with_all_that_was_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_says_so_in_time() {
+async fn partitioned_leader_reports_no_quorum() {
     let group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let old = group.leader().await;
-    group.wires.cut(&old);
+    group.network.cut(&old);
 
     let within = Duration::from_millis(300);
     let slack = Duration::from_secs(2);
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");
-        let asked = Instant::now();
+        let started = Instant::now();
         let refused = group.hosts[&old].node.propose(Order::Add(1000), within).await.unwrap_err();
         assert!(
-            asked.elapsed() < within + slack,
+            started.elapsed() < within + slack,
             "deadline has elapsed: an answer took {:?}",
-            asked.elapsed()
+            started.elapsed()
         );
         match refused {
             ProposeError::NoQuorum => break,
@@ -122,83 +122,83 @@ async fn a_leader_that_is_cut_off_says_so_in_time() {
             other => panic!("{other}"),
         }
     }
-    let asked = Instant::now();
+    let started = Instant::now();
     assert!(!group.hosts[&old].node.confirm_leader(within).await);
-    assert!(asked.elapsed() < within + slack, "deadline has elapsed");
+    assert!(started.elapsed() < within + slack, "deadline has elapsed");
 
     let new = group.leader().await;
     assert_ne!(new, old);
     let revision = group.commit(Order::Add(10)).await;
-    group.wires.heal(&old);
+    group.network.heal(&old);
     group.status(&old, "follows the new leader", |now| now.leader.as_ref() == Some(&new)).await;
-    assert_eq!(group.agree(revision).await.sum, 11, "what the old leader could not commit is gone");
+    assert_eq!(group.agree(revision).await.sum, 11, "uncommitted entries are discarded");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_whatever_it_still_has_to_send() {
+async fn leader_with_blocked_inbound_is_replaced() {
     let group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let old = group.leader().await;
-    group.wires.block_inbound(&old);
+    group.network.block_inbound(&old);
     // The leader accepts these proposals and keeps resending them, because it receives no acknowledgements.
     let node = &group.hosts[&old].node;
     for _ in 0..20 {
-        let unseen = node.propose(Order::Add(10), Duration::from_millis(1)).await.unwrap_err();
-        assert_eq!(unseen, ProposeError::Unknown { within: Duration::from_millis(1) });
+        let error = node.propose(Order::Add(10), Duration::from_millis(1)).await.unwrap_err();
+        assert_eq!(error, ProposeError::Unknown { within: Duration::from_millis(1) });
     }
     let new = group.leader().await;
     assert_ne!(new, old);
     let revision = group.commit(Order::Add(1000)).await;
-    group.wires.unblock_inbound(&old);
+    group.network.unblock_inbound(&old);
     group.status(&old, "follows the new leader", |now| now.leader.as_ref() == Some(&new)).await;
     let sum = group.agree(revision).await.sum;
     assert!((1001..=1201).contains(&sum), "{sum}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_stops_while_it_is_asked_leaves_open_what_becomes_of_it() {
+async fn halt_leaves_pending_proposal_undecided() {
     let group = Group::formed(["a", "b", "c"]).await;
     let newest = group.commit(Order::Add(1)).await;
     let old = group.leader().await;
-    group.wires.block_inbound(&old);
+    group.network.block_inbound(&old);
     let node = group.hosts[&old].node.clone();
-    let asked = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
-    group.status(&old, "has written it down", |now| now.last_log > Some(newest)).await;
+    let proposal = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
+    group.status(&old, "has appended the entry", |now| now.last_log > Some(newest)).await;
     group.hosts[&old].node.halt().await;
-    let open = asked.await.unwrap().unwrap_err();
-    assert!(matches!(open, ProposeError::StoppedMeanwhile { .. }) && open.may_still_commit(), "{open}");
+    let error = proposal.await.unwrap().unwrap_err();
+    assert!(matches!(error, ProposeError::StoppedMeanwhile { .. }) && error.may_still_commit(), "{error}");
     // The followers may still commit the first proposal, but a new one is definitely rejected.
     let late = group.hosts[&old].node.propose(Order::Add(100), WAIT_TIMEOUT).await.unwrap_err();
     assert!(matches!(late, ProposeError::Stopped { .. }) && !late.may_still_commit(), "{late}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_was_cut_off_does_not_unseat_the_leader() {
+async fn returning_follower_does_not_unseat_leader() {
     let mut group = Group::new();
     group.timers = Timers::default();
     group.form(["a", "b", "c"]).await;
     let leader = group.leader().await;
-    let away = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
+    let isolated = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     let term = group.hosts[&leader].node.status().borrow().term;
     // Wait for the first contact, from which the follower's silence is measured.
-    let heard = |now: &raft::RaftStatus| now.peers[&away].last_contact.is_some();
-    group.status(&leader, "has heard from the one to be cut off", heard).await;
+    let has_contact = |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some();
+    group.status(&leader, "has contact with the follower", has_contact).await;
 
-    group.wires.cut(&away);
+    group.network.cut(&isolated);
     // Long enough for the follower to attempt several elections, each of which pre-vote must stop.
     let long = group.timers.election_max * 3;
-    let silent = |now: &raft::RaftStatus| now.peers[&away].last_contact.is_some_and(|at| at.elapsed() > long);
-    group.status(&leader, "misses the one cut off", silent).await;
+    let silent = |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some_and(|at| at.elapsed() > long);
+    group.status(&leader, "has lost contact with the follower", silent).await;
     let revision = group.commit(Order::Add(1)).await;
-    group.wires.heal(&away);
+    group.network.heal(&isolated);
     group.agree(revision).await;
 
     assert_eq!(group.leader().await, leader);
-    assert_eq!(group.hosts[&away].node.status().borrow().term, term);
+    assert_eq!(group.hosts[&isolated].node.status().borrow().term, term);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_proposals_at_once_are_all_applied_in_one_order() {
+async fn concurrent_proposals_apply_in_one_order() {
     let group = Group::formed(["a", "b", "c"]).await;
     let leader = group.leader().await;
     let proposals: Vec<_> = (0..200)
@@ -215,15 +215,16 @@ async fn many_proposals_at_once_are_all_applied_in_one_order() {
     assert_eq!(answers.iter().map(|(_, sum)| *sum).collect::<Vec<_>>(), (1..=200).collect::<Vec<_>>());
     let last = answers.last().unwrap().0;
     assert_eq!(group.agree(last).await.orders, 200);
-    until(group.hosts[&leader].node.status(), "the standing follows", |now| now.last_applied >= Some(last))
+    until(group.hosts[&leader].node.status(), "the status catches up", |now| now.last_applied >= Some(last))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_crashes_before_its_own_flush_does_not_lead_on_without_what_the_others_committed() {
+async fn leader_losing_unflushed_entries_loses_no_commit() {
     let mut group = Group::new();
     // Use long election timeouts, so that the leader restarts before another is elected.
-    (group.timers.election_min, group.timers.election_max) = (Duration::from_secs(3), Duration::from_secs(6));
+    group.timers.election_min = Duration::from_secs(3);
+    group.timers.election_max = Duration::from_secs(6);
     group.form(["a", "b", "c"]).await;
     let revision = group.commit(Order::Add(1)).await;
     group.agree(revision).await;
@@ -242,5 +243,5 @@ async fn a_leader_that_crashes_before_its_own_flush_does_not_lead_on_without_wha
         group.commit(Order::Add(10000)).await;
     }
     let revision = group.commit(Order::Add(10000)).await;
-    assert_eq!(group.agree(revision).await.sum, 51111, "what was acknowledged is there, on every node");
+    assert_eq!(group.agree(revision).await.sum, 51111, "every node has all acknowledged entries");
 }

@@ -6,7 +6,7 @@ use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
 use raft::{ChangeError, Compaction, OpenError, Options, ProposeError, Role, TransferError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_fresh_learner_gets_a_snapshot_larger_than_a_default_message() {
+async fn snapshot_may_exceed_default_message_size() {
     let mut group = Group::new();
     group.compaction = Compaction { every: 20, keep: 5 };
     group.form(["a"]).await;
@@ -38,7 +38,7 @@ async fn a_fresh_learner_gets_a_snapshot_larger_than_a_default_message() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_state_that_is_larger_than_any_message_reaches_a_fresh_learner() {
+async fn snapshot_may_exceed_maximum_message_size() {
     let mut group = Group::new();
     group.compaction = Compaction { every: 75, keep: 2 };
     // A debug build parses a snapshot of this size slowly.
@@ -62,7 +62,7 @@ async fn a_state_that_is_larger_than_any_message_reaches_a_fresh_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_is_replaced_and_the_group_goes_on_without_it() {
+async fn group_keeps_working_after_voter_replacement() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let leader = group.leader().await;
@@ -94,12 +94,12 @@ async fn a_voter_is_replaced_and_the_group_goes_on_without_it() {
     // Cut off an old voter, so that the quorum depends on the new one.
     let leader = group.leader().await;
     let other = voters.iter().find(|name| **name != leader && **name != id("d")).unwrap();
-    group.wires.cut(other);
+    group.network.cut(other);
     group.commit(Order::Add(100)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_cannot_catch_up_is_not_made_a_voter_and_can_be_removed() {
+async fn lagging_learner_is_removable_but_not_promoted() {
     let group = Group::formed(["a"]).await;
     let leader = group.leader().await;
     let node = &group.hosts[&leader].node;
@@ -144,7 +144,7 @@ async fn one_node_alone_has_no_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_shuts_down_leaves_a_leader_behind_and_its_file_free() {
+async fn shutdown_transfers_leadership_and_unlocks_file() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     let revision = group.commit(Order::Add(1)).await;
     group.agree(revision).await;

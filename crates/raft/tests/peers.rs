@@ -26,7 +26,7 @@ async fn refusal(group: &Group, request: PeerRequest) -> Status {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_that_are_not_meant_for_it_are_refused() {
+async fn misaddressed_or_invalid_messages_are_rejected() {
     let group = Group::formed(["a"]).await;
     let cases = [
         (
@@ -68,12 +68,12 @@ async fn a_node_of_another_cluster_does_not_get_the_log() {
     group.cluster = "green".parse().unwrap();
     group.start("b").await;
     let host = group.host("a");
-    let stranger = group.host("b");
-    host.node.add_learner(id("b"), stranger.address, CALL_TIMEOUT).await.unwrap();
+    let foreign = group.host("b");
+    host.node.add_learner(id("b"), foreign.address, CALL_TIMEOUT).await.unwrap();
     let refused = host.node.set_voters(ids(["a", "b"]), Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, .. } if node == id("b")));
-    assert!(!stranger.node.is_initialised().await.unwrap());
-    assert_eq!(stranger.node.state().borrow().orders, 0);
+    assert!(!foreign.node.is_initialised().await.unwrap());
+    assert_eq!(foreign.node.state().borrow().orders, 0);
 }
 
 const NEWER: &str = r#"{"leader_id":{"term":9,"node_id":"x"},"committed":true}"#;
@@ -94,7 +94,7 @@ async fn send_part(group: &Group, part: PeerRequest) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn parts_of_a_snapshot_are_taken_by_right_within_bounds_and_as_they_were_sent() {
+async fn snapshot_parts_check_vote_size_and_checksum() {
     let mut group = Group::new();
     group.timers.snapshot = Duration::from_secs(1);
     group.form(["a"]).await;

@@ -14,53 +14,53 @@ async fn lost_group(compaction: Compaction) -> (Group, NodeId, Revision) {
         revision = group.commit(Order::Add(amount)).await;
     }
     group.agree(revision).await;
-    let left = group.leader().await;
+    let survivor = group.leader().await;
     let names: Vec<NodeId> = group.hosts.keys().cloned().collect();
     for name in names {
         group.kill(&name).await;
     }
-    (group, left, revision)
+    (group, survivor, revision)
 }
 
-/// Opens the group rebuilt from the survivor `left`, and checks that it works.
-async fn rebuild_and_check(mut group: Group, left: NodeId, revision: Revision) {
+/// Opens the group rebuilt from `survivor`, and checks that it works.
+async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revision) {
     let old = group.cluster.clone();
-    let dir = group.dir(left.as_str());
-    let salvaged = raft::salvage::<Tally>(&dir, &left, &old).unwrap().unwrap();
+    let dir = group.dir(survivor.as_str());
+    let salvaged = raft::salvage::<Tally>(&dir, &survivor, &old).unwrap().unwrap();
     assert_eq!((salvaged.machine.sum, salvaged.machine.orders), (1830, 60));
     assert!(revision <= salvaged.held.revision, "{:?}", salvaged.held);
 
     group.cluster = "green".parse().unwrap();
-    let name = format!("{left}-green");
+    let name = format!("{survivor}-green");
     let fresh = group.dir(&name);
     let later = Revision(1_000_000);
     let address = "127.0.0.1:9".parse().unwrap();
     for _ in 0..2 {
         // Run it twice, as after an interrupted attempt.
-        raft::found(&fresh, &left, address, &group.cluster, later, &salvaged.machine).unwrap();
+        raft::found(&fresh, &survivor, address, &group.cluster, later, &salvaged.machine).unwrap();
     }
-    let options = raft::Options { dir: fresh, ..group.options(left.as_str()) };
+    let options = raft::Options { dir: fresh, ..group.options(survivor.as_str()) };
     group.start_with(options).await;
-    assert_eq!(group.leader().await, left, "alone it is a majority");
+    assert_eq!(group.leader().await, survivor, "alone it is a majority");
     let revision = group.commit(Order::Add(1)).await;
     assert!(later < revision, "{revision} is not after what was used before");
     assert_eq!(group.agree(revision).await.sum, 1831);
-    assert_eq!(group.hosts[&left].node.held().unwrap().revision, revision);
+    assert_eq!(group.hosts[&survivor].node.held().unwrap().revision, revision);
 
     // A new node joins, and receives the whole state.
     group.start("d").await;
-    let node = group.hosts[&left].node.clone();
-    node.add_learner(left.clone(), group.hosts[&left].address, CALL_TIMEOUT).await.unwrap();
+    let node = group.hosts[&survivor].node.clone();
+    node.add_learner(survivor.clone(), group.hosts[&survivor].address, CALL_TIMEOUT).await.unwrap();
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
-    node.set_voters([left.clone(), id("d")].into(), CALL_TIMEOUT).await.unwrap();
+    node.set_voters([survivor.clone(), id("d")].into(), CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(Order::Add(9)).await;
     assert_eq!(group.agree(revision).await.sum, 1840);
 
     // The state survives a crash of all nodes.
-    for name in [left.clone(), id("d")] {
+    for name in [survivor.clone(), id("d")] {
         group.kill(&name).await;
     }
-    let options = raft::Options { dir: group.dir(&name), ..group.options(left.as_str()) };
+    let options = raft::Options { dir: group.dir(&name), ..group.options(survivor.as_str()) };
     group.start_with(options).await;
     group.start("d").await;
     let revision = group.commit(Order::Add(60)).await;
@@ -68,19 +68,19 @@ async fn rebuild_and_check(mut group: Group, left: NodeId, revision: Revision) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_log_of_one_node_holds_begins_a_new_group() {
-    let (group, left, revision) = lost_group(Compaction::default()).await;
-    rebuild_and_check(group, left, revision).await;
+async fn group_is_rebuilt_from_one_log() {
+    let (group, survivor, revision) = lost_group(Compaction::default()).await;
+    rebuild_and_check(group, survivor, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_compacted_begins_a_new_group_as_well() {
-    let (group, left, revision) = lost_group(Compaction { every: 20, keep: 5 }).await;
-    rebuild_and_check(group, left, revision).await;
+async fn group_is_rebuilt_from_compacted_log() {
+    let (group, survivor, revision) = lost_group(Compaction { every: 20, keep: 5 }).await;
+    rebuild_and_check(group, survivor, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
+async fn salvage_includes_uncommitted_entries() {
     let mut group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let leader = group.leader().await;
@@ -88,17 +88,17 @@ async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
     let low = others[0].clone();
     let high = others[1].clone();
     group.kill(&low).await;
-    group.wires.cut(&high);
+    group.network.cut(&high);
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
     let before = node.held();
-    let asked = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
+    let proposal = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
     let node = group.hosts[&leader].node.clone();
     crate::common::until(node.status(), "the entry is written", |now| {
         now.last_log > before.map(|held| held.revision)
     })
     .await;
-    asked.abort();
+    proposal.abort();
     group.kill(&leader).await;
     let salvaged =
         raft::salvage::<Tally>(&group.dir(leader.as_str()), &leader, &group.cluster).unwrap().unwrap();
@@ -109,7 +109,7 @@ async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
 }
 
 #[tokio::test]
-async fn nothing_is_salvaged_from_an_empty_node_or_for_another_cluster() {
+async fn salvage_needs_data_and_matching_cluster() {
     let mut group = Group::new();
     group.start("a").await;
     assert_eq!(group.host("a").node.status().borrow().role, Role::Learner);

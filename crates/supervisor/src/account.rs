@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_named_is_nobody_to_become_and_oneself_can_always_be_named() {
+    fn resolves_no_account_and_own_account() {
         assert_eq!(resolve(None, None).unwrap(), None);
         let uid = geteuid().to_string();
         let gid = getegid().to_string();
@@ -156,17 +156,17 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_there_is_named() {
+    fn unknown_user_or_group_is_named() {
         let error = resolve(Some("no-such-user"), None).unwrap_err().to_string();
         assert!(error.starts_with("there is no user no-such-user on this host"), "{error}");
         let error = resolve(None, Some("no-such-group")).unwrap_err().to_string();
         assert!(error.starts_with("there is no group no-such-group on this host"), "{error}");
         let error = resolve(Some("3999999999"), None).unwrap_err().to_string();
-        assert!(error.starts_with("there is no user 3999999999"), "nothing tells its group: {error}");
+        assert!(error.starts_with("there is no user 3999999999"), "its group is unknown: {error}");
     }
 
     #[test]
-    fn another_one_is_for_root_only() {
+    fn switching_user_requires_root() {
         let other = Account { user: "other".to_owned(), uid: geteuid().as_raw() + 1, gid: 1 };
         match check_can_run_as(&other) {
             Ok(()) => assert!(geteuid().is_root()),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_in_the_way_is_named_with_its_mode() {
+    fn inaccessible_path_is_named_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         let program = dir.path().join("serve");

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_open_files_than_the_system_allows_are_seen_before_a_start() {
+    fn excessive_open_files_limit_is_detected() {
         let files = |open_files| Limits { open_files: Some(open_files), ..Limits::default() };
         let message = obstacle(&files(u64::MAX >> 1), None).unwrap();
         assert!(message.ends_with("raise its sysctl fs.nr_open"), "{message}");

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_and_spaces_does_not_confuse() {
+    fn stat_parses_name_with_parentheses_and_spaces() {
         let line = "7 (a) S (1 2) R 5 6 4 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4711 0";
         let (stat, dead) = parse(7, line).unwrap();
         assert_eq!(stat, Stat { pid: 7, parent: 5, group: 6, session: 4, started: 4711 });
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_lives_and_a_later_one_with_its_pid_is_another() {
+    fn identity_detects_pid_reuse() {
         let me = identify(std::process::id()).unwrap();
         assert!(is_alive(me).unwrap());
         assert!(!is_alive(Identity { started: me.started + 1, ..me }).unwrap());
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn descendants_are_found_in_any_session_and_below_any_thread_and_nobody_else() {
+    fn descendants_span_sessions_and_threads() {
         use std::process::{Command, Stdio};
 
         // Both processes exit when stdin is closed.
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_keeper_started_is_found_by_session_and_time() {
+    fn orphaned_service_is_found_by_session_and_time() {
         let stat = |pid, group, session, started| Stat { pid, parent: 1, group, session, started };
         let service = stat(200, 200, 100, 15);
         let processes = [
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn orphans_and_those_who_left_the_group_belong_to_their_head() {
+    fn members_include_orphans_and_detached_children() {
         let environment = BTreeMap::new();
         let stat = |pid, parent, group, session| Stat { pid, parent, group, session, started: 10 };
         let processes = [

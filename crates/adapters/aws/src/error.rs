@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn each_code_is_one_of_three_kinds() {
+    fn error_codes_map_to_fault_kinds() {
         use FaultKind::{Permanent, Throttled, Transient};
         let table = [
             ("Throttling", 400, Throttled),
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn only_where_aws_itself_fails_a_zone_may_be_out_of_order() {
+    fn only_server_errors_count_as_outages() {
         for (code, status, is_outage) in [
             ("InternalError", 500, true),
             ("Unavailable", 503, true),
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn no_code_is_of_two_kinds() {
+    fn error_code_lists_are_disjoint() {
         let mut all: Vec<&str> =
             [&THROTTLED[..], &DENIED, &EXPIRED, &INVALID_CREDENTIALS, &INVALID_REQUEST].concat();
         let count = all.len();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_asked_for_again_when_they_have_expired_and_once_a_minute_when_they_are_not_good() {
+    fn renewal_is_rate_limited_only_for_invalid_credentials() {
         let mut renewal = Renewal::default();
         let mut due = |code, secs| renewal.is_due(&refused(code, 403), Duration::from_secs(secs));
         assert!(due("ExpiredToken", 0) && due("ExpiredToken", 0));
@@ -335,21 +335,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
-        let words = refused("AccessDenied", 403).message(Action::RegisterTargets);
+    fn message_names_missing_permission() {
+        let message = refused("AccessDenied", 403).message(Action::RegisterTargets);
         assert!(
-            words.contains("elasticloadbalancing:RegisterTargets")
-                && words.contains("in the policy of the role"),
-            "{words}"
+            message.contains("elasticloadbalancing:RegisterTargets")
+                && message.contains("in the policy of the role"),
+            "{message}"
         );
-        assert!(words.ends_with("(AccessDenied: Because)"), "{words}");
-        let words = refused("ExpiredToken", 403).message(Action::DescribeInstances);
-        assert!(words.starts_with("the credentials have expired"), "{words}");
+        assert!(message.ends_with("(AccessDenied: Because)"), "{message}");
+        let message = refused("ExpiredToken", 403).message(Action::DescribeInstances);
+        assert!(message.starts_with("the credentials have expired"), "{message}");
         assert_eq!(refused("InvalidTarget", 400).message(Action::RegisterTargets), "InvalidTarget: Because");
     }
 
     #[test]
-    fn a_fault_says_what_was_attempted() {
+    fn fault_names_attempted_action() {
         let fault = CallError::Timeout.into_fault(Action::DescribeTargetHealth, "ask web about i-1");
         assert_eq!(ports::fault::Chain(&fault).to_string(), "ask web about i-1: no answer in time");
     }

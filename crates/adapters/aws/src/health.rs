@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_has_its_meaning() {
+    fn states_map_to_target_health() {
         let table = [
             ("initial", "Elb.RegistrationInProgress", Ok(TargetHealth::Initial)),
             ("initial", "Elb.InitialHealthChecking", Ok(TargetHealth::Initial)),
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_target_of_an_evacuated_zone_gets_nothing_and_an_unhealthy_one_is_unhealthy() {
+    fn zonal_shift_marks_only_healthy_targets_unused() {
         let of = |state, administrative_override| {
             Health { state, administrative_override: Some(administrative_override), ..Health::default() }
                 .target_health()
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn an_nlb_that_takes_its_time_says_nothing_of_what_runs_there() {
+    fn initial_nlb_target_is_unused() {
         let of = |state| Health { state, is_network: true, ..Health::default() }.target_health();
         assert_eq!(of("initial"), unused("initial"));
         assert_eq!(of("healthy"), Ok(TargetHealth::InService));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_told_as_the_balancer_tells_it() {
+    fn reason_includes_balancer_description() {
         let health = Health {
             state: "unhealthy",
             reason: Some("Target.ResponseCodeMismatch"),

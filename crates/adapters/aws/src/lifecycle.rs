@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_ends_the_instance_is_a_notice() {
+    fn only_termination_and_spot_produce_notices() {
         for state in [None, Some("InService"), Some("Detached"), Some("Standby"), Some("Warmed:Stopped")] {
             assert_eq!(notice(state, None), None, "{state:?}");
         }
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn only_instances_that_are_to_serve_are_registered() {
+    fn non_serving_states_block_registration() {
         for state in ["InService", "Detached", "", "SomethingNew"] {
             assert_eq!(registration_blocker(state), None, "{state:?}");
         }
@@ -67,7 +67,7 @@ mod tests {
             ("Warmed:Running", "warm pool"),
             ("Warmed:Hibernated", "warm pool"),
         ] {
-            assert!(registration_blocker(state).is_some_and(|words| words.contains(why)), "{state:?}");
+            assert!(registration_blocker(state).is_some_and(|message| message.contains(why)), "{state:?}");
         }
     }
 }

@@ -216,24 +216,24 @@ mod tests {
     }
 
     #[test]
-    fn the_ipv6_address_is_that_of_the_first_interface_in_whatever_order_they_come() {
+    fn ipv6_address_comes_from_first_interface() {
         let ip = |text: &str| text.parse::<IpAddr>().ok();
         let first = (Some(0), ip("fd00::1"));
         let second = (Some(1), ip("fd00::2"));
         assert_eq!(of_first_interface([second, first]), ip("fd00::1"));
-        assert_eq!(of_first_interface([second, (Some(0), None)]), None, "its agent knows of no other");
+        assert_eq!(of_first_interface([second, (Some(0), None)]), None, "other interfaces are ignored");
         assert_eq!(of_first_interface([(None, ip("fd00::3"))]), None);
     }
 
     #[test]
-    fn who_is_there_is_listed_oldest_first_with_its_address() {
+    fn instances_are_listed_oldest_first() {
         let mut listing = listing();
-        let news = listing.apply(vec![
+        let update = listing.apply(vec![
             instance("i-b", "running", "10.0.0.2", 20),
             instance("i-a", "pending", "10.0.0.1", 20),
             instance("i-c", "running", "10.0.0.3", 10),
         ]);
-        assert!(news.changed && news.warnings.is_empty(), "{news:?}");
+        assert!(update.changed && update.warnings.is_empty(), "{update:?}");
         let all = listing.all();
         let order: Vec<&str> = all.iter().map(|listed| listed.host.as_str()).collect();
         assert_eq!(order, ["i-c", "i-a", "i-b"]);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn only_terminated_is_a_fact() {
+    fn stopped_and_stopping_instances_are_omitted() {
         let mut listing = listing();
         let states = ["running", "stopping", "stopped", "shutting-down", "terminated", "hibernated"];
         let response = states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
@@ -255,21 +255,21 @@ mod tests {
     }
 
     #[test]
-    fn terminated_stays_when_ec2_has_forgotten_and_when_it_answers_from_the_past() {
+    fn termination_survives_empty_and_stale_responses() {
         let mut listing = listing();
         listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]);
         assert!(listing.apply(vec![instance("i-a", "terminated", "", 1)]).changed);
         let gone = [("i-a".to_owned(), ListedState::Terminated)];
         assert_eq!(names(&listing), gone);
-        assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "the last that it had");
+        assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "last known address");
         assert!(!listing.apply(vec![]).changed, "forgotten");
         assert_eq!(names(&listing), gone);
-        assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "from the past");
+        assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "stale response");
         assert_eq!(names(&listing), gone);
     }
 
     #[test]
-    fn tags_that_went_before_the_instance_hide_no_termination() {
+    fn termination_is_detected_after_tag_removal() {
         let mut listing = listing();
         listing.apply(vec![
             instance("i-a", "running", "10.0.0.1", 1),
@@ -286,19 +286,19 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_be_reached_is_not_listed_and_is_said_once() {
+    fn missing_address_omits_instance_and_warns_once() {
         let mut listing = Listing::new(AddressKind::Ipv6, 7100);
         let response = || vec![instance("i-a", "running", "10.0.0.1", 1)];
-        let news = listing.apply(response());
+        let update = listing.apply(response());
         let warning = "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
-        assert_eq!(news.warnings, [warning]);
+        assert_eq!(update.warnings, [warning]);
         assert_eq!(listing.apply(response()), ListingUpdate::default());
         listing.apply(vec![]);
-        assert_eq!(listing.apply(response()).warnings, [warning], "it was away");
+        assert_eq!(listing.apply(response()).warnings, [warning], "warns again after reappearing");
     }
 
     #[test]
-    fn an_instance_that_comes_twice_is_one_host() {
+    fn duplicate_instance_is_listed_once() {
         let mut listing = listing();
         listing.apply(vec![
             instance("i-a", "running", "10.0.0.1", 1),

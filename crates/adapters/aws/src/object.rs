@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_is_found_in_every_partition_and_below_an_endpoint() {
+    fn url_supports_partitions_and_custom_endpoints() {
         let location = |bucket: &str| Location { bucket: bucket.into(), key: "web/a b+c".into() };
         let url = |bucket: &str, region: &str| location(bucket).url(region, EndpointVariant::default(), None);
         assert_eq!(url("releases", "eu-west-1"), "https://releases.s3.eu-west-1.amazonaws.com/web/a%20b%2Bc");
@@ -152,15 +152,15 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_the_role_may_not_use_is_named() {
+    fn kms_denial_names_missing_permission() {
         let body = "<Error><Code>AccessDenied</Code><Message>User: arn:aws:sts::1:assumed-role/host is not \
                     authorized to perform: kms:Decrypt on the resource</Message></Error>";
-        let words = message(&CallError::read(403, body), None);
-        assert!(words.starts_with("this host's role may not kms:Decrypt with the key"), "{words}");
+        let text = message(&CallError::read(403, body), None);
+        assert!(text.starts_with("this host's role may not kms:Decrypt with the key"), "{text}");
     }
 
     #[test]
-    fn what_s3_says_is_told_with_what_to_do() {
+    fn s3_errors_suggest_a_fix() {
         let error_with = |code: &str| {
             CallError::read(403, &format!("<Error><Code>{code}</Code><Message>It is so.</Message></Error>"))
         };
@@ -177,8 +177,8 @@ mod tests {
             ("PermanentRedirect", Some("eu-west-1"), "add ?region=eu-west-1 to its address"),
             ("InternalError", None, "InternalError: It is so"),
         ] {
-            let words = message(&error_with(code), region);
-            assert!(words.contains(expected), "{code}: {words}");
+            let text = message(&error_with(code), region);
+            assert!(text.contains(expected), "{code}: {text}");
         }
     }
 }

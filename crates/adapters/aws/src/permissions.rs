@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_action_stands_in_the_policy_once_and_nothing_else() {
+    fn policy_lists_each_action_exactly_once() {
         let policy = policy();
         for action in Action::ALL {
             let name = format!("\"{}\"", action.permission());
@@ -200,12 +200,12 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_something_is_held_to_the_clusters_own() {
+    fn only_describe_actions_use_wildcard_resource() {
         let policy = policy();
         assert!(!policy.contains("arn:aws:"), "other partitions have other names");
         for action in Action::ALL {
-            let held = !action.name().starts_with("Describe");
-            assert_eq!(action.statement().resource() != "*", held, "{action:?}");
+            let is_scoped = !action.name().starts_with("Describe");
+            assert_eq!(action.statement().resource() != "*", is_scoped, "{action:?}");
         }
         let (_, rest) = policy.split_once("DelayTermination").unwrap();
         assert!(rest.contains("autoScalingGroupName/NAME") && !rest.contains("\"*\""), "{rest}");
@@ -214,12 +214,12 @@ mod tests {
     #[test]
     fn the_guide_has_this_policy() {
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/guide/aws.md");
-        let page = std::fs::read_to_string(&file).expect("the guide is there");
+        let page = std::fs::read_to_string(&file).expect("read the guide");
         let begin =
             "<!-- The policy is generated. To write it again: UPDATE_DOCS=1 cargo test -p aws -->\n```json\n";
         let end = "```\n";
-        let at = page.find(begin).expect("the guide has a place for it") + begin.len();
-        let to = at + page[at..].find(end).expect("and an end of it");
+        let at = page.find(begin).expect("start marker") + begin.len();
+        let to = at + page[at..].find(end).expect("end marker");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             let written = format!("{}{}{}", &page[..at], policy(), &page[to..]);
             std::fs::write(&file, written).expect("docs/guide/aws.md is written");

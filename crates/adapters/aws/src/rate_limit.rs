@@ -117,7 +117,7 @@ mod tests {
     }
 
     /// Returns the earliest times at which the bucket allows calls requested at the `wanted` times.
-    fn made(bucket: &mut Bucket, wanted: impl IntoIterator<Item = Duration>) -> Vec<Duration> {
+    fn call_times(bucket: &mut Bucket, wanted: impl IntoIterator<Item = Duration>) -> Vec<Duration> {
         let mut free = Duration::ZERO;
         let call = |at: Duration| {
             let now = at.max(free);
@@ -128,32 +128,32 @@ mod tests {
     }
 
     #[test]
-    fn never_more_than_the_burst_and_the_rate_in_any_time() {
+    fn calls_never_exceed_burst_plus_rate() {
         let mut bucket = Bucket::new(5, 20);
         let wanted = (0..2000).map(|n| ms(n * 13)).chain((0..200).map(|n| ms(60_000 + n)));
-        let made = made(&mut bucket, wanted);
-        for (n, first) in made.iter().enumerate() {
-            for (m, last) in made.iter().enumerate().skip(n) {
-                let most = 20.0 + (*last - *first).as_secs_f64() * 5.0 + 1.0;
-                assert!((m - n + 1) as f64 <= most, "{} calls in {:?}", m - n + 1, *last - *first);
+        let call_times = call_times(&mut bucket, wanted);
+        for (n, first) in call_times.iter().enumerate() {
+            for (m, last) in call_times.iter().enumerate().skip(n) {
+                let limit = 20.0 + (*last - *first).as_secs_f64() * 5.0 + 1.0;
+                assert!((m - n + 1) as f64 <= limit, "{} calls in {:?}", m - n + 1, *last - *first);
             }
         }
-        assert!(made.len() > 100, "{}", made.len());
+        assert!(call_times.len() > 100, "{}", call_times.len());
     }
 
     #[test]
-    fn whoever_would_wait_long_is_told_so() {
+    fn long_waits_are_rejected() {
         let mut bucket = Bucket::new(1, 1);
         assert_eq!(bucket.take(ms(0)), Some(ms(0)));
         assert_eq!(bucket.take(ms(0)), Some(ms(1000)));
         assert_eq!(bucket.take(ms(0)), Some(ms(2000)));
         assert_eq!(bucket.take(ms(0)), Some(ms(3000)));
         assert_eq!(bucket.take(ms(0)), None, "it would be the fifth second");
-        assert_eq!(bucket.take(ms(2000)), Some(ms(2000)), "no turn was lost by asking");
+        assert_eq!(bucket.take(ms(2000)), Some(ms(2000)), "a rejection uses no token");
     }
 
     #[test]
-    fn after_a_change_it_asks_soon_and_then_ever_less_often() {
+    fn polling_slows_down_until_next_change() {
         let mut schedule = PollSchedule::new(Duration::from_secs(30));
         let mut last = schedule.next(PollOutcome::Changed, 0, 0.5);
         assert_eq!(last, Duration::from_secs(2));
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_make_it_patient_and_an_answer_ends_that() {
+    fn failures_back_off_until_success() {
         let mut schedule = PollSchedule::new(Duration::from_secs(30));
         let pauses: Vec<u64> = (0..9).map(|_| schedule.next(PollOutcome::Failed, 0, 0.5).as_secs()).collect();
         assert_eq!(pauses, [4, 8, 16, 32, 64, 128, 256, 300, 300]);
@@ -175,21 +175,21 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_were_started_together_do_not_ask_together() {
+    fn jitter_spreads_polls() {
         let pause = |jitter| PollSchedule::new(Duration::from_secs(10)).next(PollOutcome::Changed, 0, jitter);
         assert_eq!((pause(0.0), pause(1.0)), (ms(1600), ms(2400)));
     }
 
     #[test]
-    fn a_fleet_makes_less_than_one_call_a_second_whether_its_leader_asks_for_all_or_each_host_for_itself() {
+    fn fleet_polls_less_than_once_a_second() {
         let poll = Duration::from_secs(30);
-        let least = |went, pollers| PollSchedule::new(poll).next(went, pollers, 0.0).as_secs_f64();
+        let min_interval = |outcome, pollers| PollSchedule::new(poll).next(outcome, pollers, 0.0).as_secs_f64();
         for hosts in [1, 3, 40, 500, 5_000] {
-            for went in [PollOutcome::Changed, PollOutcome::Same, PollOutcome::Failed] {
-                let together = hosts as f64 / least(went, hosts);
-                assert!(together < 1.0, "{hosts} hosts make {together} calls a second: {went:?}");
+            for outcome in [PollOutcome::Changed, PollOutcome::Same, PollOutcome::Failed] {
+                let together = hosts as f64 / min_interval(outcome, hosts);
+                assert!(together < 1.0, "{hosts} hosts make {together} calls a second: {outcome:?}");
             }
         }
-        assert!(1.0 / least(PollOutcome::Changed, 0) < 1.0, "the leader, at its fastest");
+        assert!(1.0 / min_interval(PollOutcome::Changed, 0) < 1.0, "the leader, at its fastest");
     }
 }

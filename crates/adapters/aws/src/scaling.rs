@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_hook_that_is_named_after_it_is_completed() {
+    fn agent_hook_is_selected_by_name() {
         let launch =
             Hook { transition: "autoscaling:EC2_INSTANCE_LAUNCHING".into(), ..hook("deployinator-launch") };
         let hooks = [launch.clone(), hook("logs"), hook("my-deployinator")];
@@ -112,27 +112,27 @@ mod tests {
         );
         for hooks in [vec![], vec![launch], vec![hook("logs")]] {
             assert_eq!(agent_hook(&hooks), None, "{hooks:?}");
-            let words = hook_warning("web", &hooks).expect("something is wrong");
-            assert!(words.contains("--lifecycle-hook-name deployinator"), "{words}");
+            let warning = hook_warning("web", &hooks).expect("a warning");
+            assert!(warning.contains("--lifecycle-hook-name deployinator"), "{warning}");
         }
     }
 
     #[test]
-    fn a_wait_that_is_over_or_has_not_begun_is_told_from_what_is_wrong() {
-        let says = |code: &str, message: &str| {
+    fn no_active_action_error_is_recognized() {
+        let is_match = |code: &str, message: &str| {
             is_no_active_action(&CallError::Refused {
                 code: code.into(),
                 message: message.into(),
                 status: 400,
             })
         };
-        assert!(says("ValidationError", "No active Lifecycle Action found with instance ID i-1"));
-        assert!(!says("ValidationError", "AutoScalingGroup name not found"));
-        assert!(!says("AccessDenied", "No active Lifecycle Action"));
+        assert!(is_match("ValidationError", "No active Lifecycle Action found with instance ID i-1"));
+        assert!(!is_match("ValidationError", "AutoScalingGroup name not found"));
+        assert!(!is_match("AccessDenied", "No active Lifecycle Action"));
     }
 
     #[test]
-    fn more_than_half_of_a_group_is_to_be_expected() {
+    fn bootstrap_size_below_majority_warns() {
         for (size, expected, warns) in
             [(0, 1, false), (1, 1, false), (2, 1, true), (5, 2, true), (5, 3, false)]
         {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn only_health_checks_of_load_balancers_are_warned_of() {
+    fn only_elb_health_check_type_warns() {
         for (kind, warns) in [("EC2", false), ("ELB", true), ("EC2,ELB", true), ("VPC_LATTICE", false)] {
             assert_eq!(health_check_warning("web", kind).is_some(), warns, "{kind}");
         }

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_rest_is_asked_for_whatever_its_tag() {
+    async fn resume_sends_range_without_if_range() {
         let (http, served) = serve("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 4\r\n\r\nab").await;
         let opened = http.open(None).await.unwrap();
         assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_byte_may_take_longer_than_the_connection() {
+    async fn first_byte_may_exceed_connect_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut http =
             Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_says_no_is_told_with_what_to_do() {
+    async fn not_found_error_suggests_a_fix() {
         let (http, _served) = serve("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
         let fault = http.open(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Permanent);

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_says_what_is_in_the_file() {
+    async fn poll_returns_file_content() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("web");
         let channel = File::new(&path);
@@ -83,11 +83,11 @@ mod tests {
         let long = vec![b'a'; LIMIT_BYTES + 10];
         std::fs::write(&path, &long).unwrap();
         assert_eq!(channel.poll(None).await.unwrap(), content(&long[..=LIMIT_BYTES]));
-        assert!(File::new(folder.path()).poll(None).await.is_err(), "a folder says nothing");
+        assert!(File::new(folder.path()).poll(None).await.is_err(), "a directory is an error");
     }
 
     #[tokio::test]
-    async fn a_read_that_does_not_end_is_not_begun_again() {
+    async fn poll_fails_while_previous_read_is_pending() {
         let channel = File::new(Path::new("/nonexistent"));
         channel.reading.store(true, Ordering::Release);
         let fault = channel.poll(None).await.unwrap_err();
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(
             channel.poll(None).await.unwrap(),
             Poll::NotFound,
-            "one that has ended is in nobody's way"
+            "a finished read does not block the next"
         );
     }
 }

@@ -122,26 +122,26 @@ mod tests {
     use super::*;
 
     /// Serves the responses in order. The task returns the requests that it received.
-    async fn serve(answers: Vec<String>) -> (Http, tokio::task::JoinHandle<Vec<String>>) {
+    async fn serve(responses: Vec<String>) -> (Http, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         let served = tokio::spawn(async move {
             let mut requests = Vec::new();
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
                     request.push(stream.read_u8().await.unwrap());
                 }
                 requests.push(String::from_utf8(request).unwrap());
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
             requests
         });
         (Http::plain(&Web { authority, path: "/web?a=b".into() }), served)
     }
 
-    fn answer(status: &str, headers: &str, body: &str) -> String {
+    fn response(status: &str, headers: &str, body: &str) -> String {
         format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n{body}", body.len())
     }
 
@@ -156,7 +156,7 @@ mod tests {
             tokio::time::pause();
             tokio::time::sleep(Duration::from_secs(15)).await;
             tokio::time::resume();
-            stream.write_all(answer("200 OK", "", "/a").as_bytes()).await.unwrap();
+            stream.write_all(response("200 OK", "", "/a").as_bytes()).await.unwrap();
             stream
         };
         let (polled, _stream) = tokio::join!(channel.poll(None), slow);
@@ -164,12 +164,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_asks_by_the_tag_that_it_was_given() {
+    async fn poll_sends_etag_in_if_none_match() {
         let (channel, served) = serve(vec![
-            answer("200 OK", "etag: \"1\"\r\n", "/a\n"),
+            response("200 OK", "etag: \"1\"\r\n", "/a\n"),
             "HTTP/1.1 304 Not Modified\r\n\r\n".into(),
-            answer("404 Not Found", "", "none"),
-            answer("200 OK", "", ""),
+            response("404 Not Found", "", "none"),
+            response("200 OK", "", ""),
         ])
         .await;
         let content = Content { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
@@ -186,16 +186,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_goes_wrong_is_told_and_classified() {
+    async fn errors_have_expected_kind_and_message() {
         let (channel, _served) = serve(vec![
-            answer("301 Moved Permanently", "", ""),
-            answer("403 Forbidden", "", "no"),
-            answer("429 Too Many Requests", "", ""),
-            answer("503 Unavailable", "", ""),
+            response("301 Moved Permanently", "", ""),
+            response("403 Forbidden", "", "no"),
+            response("429 Too Many Requests", "", ""),
+            response("503 Unavailable", "", ""),
             "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n/a".into(),
         ])
         .await;
-        for (kind, words) in [
+        for (kind, expected) in [
             (FaultKind::Permanent, "redirect refused: its location"),
             (FaultKind::Permanent, "it answered 403"),
             (FaultKind::Throttled, "it answered 429"),
@@ -204,15 +204,15 @@ mod tests {
         ] {
             let fault = channel.poll(None).await.unwrap_err();
             assert_eq!(fault.kind, kind, "{}", Chain(&fault));
-            assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
+            assert!(Chain(&fault).to_string().contains(expected), "{}", Chain(&fault));
         }
     }
 
     #[tokio::test]
     async fn each_poll_follows_up_to_five_redirects() {
-        let moved = answer("302 Found", "location: /next\r\n", "");
-        let answers = [vec![moved.clone(); 5], vec![answer("200 OK", "", "/a")], vec![moved; 6]];
-        let (channel, served) = serve(answers.concat()).await;
+        let moved = response("302 Found", "location: /next\r\n", "");
+        let responses = [vec![moved.clone(); 5], vec![response("200 OK", "", "/a")], vec![moved; 6]];
+        let (channel, served) = serve(responses.concat()).await;
         let content = Content { bytes: b"/a".to_vec(), tag: None };
         assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
         let fault = channel.poll(None).await.unwrap_err();
@@ -222,10 +222,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_long_is_cut() {
+    async fn oversized_response_is_truncated() {
         let long = "a".repeat(LIMIT_BYTES * 3);
-        let (channel, _served) = serve(vec![answer("200 OK", "", &long)]).await;
-        let Poll::Content(content) = channel.poll(None).await.unwrap() else { panic!("it says nothing") };
+        let (channel, _served) = serve(vec![response("200 OK", "", &long)]).await;
+        let Poll::Content(content) = channel.poll(None).await.unwrap() else { panic!("expected content") };
         assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
     }
 

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_path_is_no_pointer() {
+    fn empty_path_is_rejected() {
         assert_eq!(Pointer::read(br#"{"path": ""}"#), Err(InvalidPointer::Empty));
     }
 
@@ -156,7 +156,7 @@ mod tests {
     const PATH: &str = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
 
     #[test]
-    fn a_path_alone_is_enough() {
+    fn parses_plain_path() {
         for content in [PATH.to_owned(), format!("{PATH}\n"), format!("  {PATH}\r\n\n")] {
             let pointer = Pointer::read(content.as_bytes()).unwrap();
             assert_eq!((pointer.source.as_str(), pointer.provenance.is_empty()), (PATH, true), "{content:?}");
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn json_says_where_it_comes_from() {
+    fn parses_json_with_provenance() {
         let content =
             format!(r#"{{"path": "{PATH}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#);
         let Pointer { source, provenance } = Pointer::read(content.as_bytes()).unwrap();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_is_the_same_however_it_was_saved() {
+    fn accepts_utf16_bom_and_crlf() {
         let content = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
         let marked = format!("\u{feff}{content}");
         let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -189,22 +189,22 @@ mod tests {
     }
 
     #[test]
-    fn what_nix_build_prints_is_enough() {
+    fn parses_nix_build_json() {
         let content =
             format!(r#"[{{"drvPath": "/nix/store/x.drv", "outputs": {{"lib": "/l", "out": "{PATH}"}}}}]"#);
         assert_eq!(Pointer::read(content.as_bytes()).unwrap().source, PATH);
     }
 
     #[test]
-    fn what_is_no_pointer_says_why() {
-        let why = |content: &[u8]| Pointer::read(content).unwrap_err();
-        assert_eq!(why(b""), InvalidPointer::Empty);
-        assert_eq!(why(b" \n"), InvalidPointer::Empty);
-        assert_eq!(why(b"/a\n/b\n"), InvalidPointer::MultipleLines);
-        assert_eq!(why(b"\xff\xfe"), InvalidPointer::Empty, "a byte-order mark alone");
-        assert!(why(b"/a\xff").to_string().contains("it must be UTF-8 text, but line 1"));
-        assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), InvalidPointer::TooLong);
-        for (content, words) in [
+    fn invalid_pointer_errors_name_the_cause() {
+        let error_of = |content: &[u8]| Pointer::read(content).unwrap_err();
+        assert_eq!(error_of(b""), InvalidPointer::Empty);
+        assert_eq!(error_of(b" \n"), InvalidPointer::Empty);
+        assert_eq!(error_of(b"/a\n/b\n"), InvalidPointer::MultipleLines);
+        assert_eq!(error_of(b"\xff\xfe"), InvalidPointer::Empty, "a byte-order mark alone");
+        assert!(error_of(b"/a\xff").to_string().contains("it must be UTF-8 text, but line 1"));
+        assert_eq!(error_of(&vec![b'a'; LIMIT_BYTES + 1]), InvalidPointer::TooLong);
+        for (content, expected) in [
             (r#"{"git_rev": "1"}"#, "missing field `path`"),
             (r#"{"path": "#, "EOF"),
             (r#"["/a"]"#, "invalid type"),
@@ -212,16 +212,16 @@ mod tests {
             (r#"[{"outputs": {"lib": "/a"}}]"#, "one package"),
         ] {
             assert!(
-                why(content.as_bytes()).to_string().contains(words),
+                error_of(content.as_bytes()).to_string().contains(expected),
                 "{content}: {}",
-                why(content.as_bytes())
+                error_of(content.as_bytes())
             );
         }
-        assert_eq!(why(br#"{"path": "/a\n/b"}"#), InvalidPointer::Path);
+        assert_eq!(error_of(br#"{"path": "/a\n/b"}"#), InvalidPointer::Path);
     }
 
     #[test]
-    fn a_label_never_stops_a_release() {
+    fn invalid_labels_are_sanitized() {
         let long = "é".repeat(300);
         let content = format!(
             r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_the_same_has_the_same_mark() {
+    fn mark_ignores_trailing_newline() {
         assert_eq!(mark(b"/a\n"), mark(b"/a"));
         assert_ne!(mark(b"/a"), mark(b"/b"));
         assert_eq!(mark(b"").len(), 64);

@@ -143,7 +143,7 @@ mod tests {
             (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
         ] {
             let found = migrates(&entries, Target::Service, || Ok(false)).expect_err(problem);
-            assert!(found.starts_with(problem), "{found}, and not {problem}");
+            assert!(found.starts_with(problem), "{found}, expected {problem}");
         }
     }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_comes_before_what_is_in_it() {
+    fn directory_sorts_before_its_entries() {
         let mut entries = ["a/b", "a", "a-b", "a.b"].map(|path| file(path, false));
         sort(&mut entries);
         assert_eq!(entries.map(|entry| entry.path), ["a", "a-b", "a.b", "a/b"].map(PathBuf::from));

@@ -87,7 +87,7 @@ mod tests {
     const SMALL: Limits = Limits { entries: 2, bytes: 2048, reserve_bytes: 1024, copies_leave_percent: 10 };
 
     #[test]
-    fn a_limit_may_be_reached_but_not_passed() {
+    fn limits_are_inclusive() {
         assert_eq!(SMALL.problem(2, 2048), None);
         assert_eq!(SMALL.problem(3, 0).unwrap(), "contains more than 2 files and directories");
         assert_eq!(SMALL.problem(0, 2049).unwrap(), "contains more than 2.0 KiB");
@@ -98,17 +98,17 @@ mod tests {
         assert_eq!(SMALL.shortage(1, 100, 4096 + 100 + 1024), None);
         let short = SMALL.shortage(1, 100, 4096 + 100 + 1023).unwrap();
         assert_eq!(short, "needs 5.1 KiB of free space, 5.1 KiB is left");
-        assert!(SMALL.shortage(usize::MAX, u64::MAX, u64::MAX - 1).is_some(), "it wrapped");
+        assert!(SMALL.shortage(usize::MAX, u64::MAX, u64::MAX - 1).is_some(), "overflow");
     }
 
     #[test]
-    fn copies_leave_a_share_of_a_large_disk_and_the_reserve_of_a_small_one() {
+    fn repair_copies_leave_percentage_or_reserve_free() {
         assert_eq!(SMALL.for_repair_copies(1 << 20).reserve_bytes, (1 << 20) / 100 * 10);
         assert_eq!(SMALL.for_repair_copies(2048).reserve_bytes, 1024);
     }
 
     #[test]
-    fn bytes_are_shown_as_people_read_them() {
+    fn byte_counts_are_human_readable() {
         let all = [0, 1023, 1024, 8 << 30, u64::MAX].map(format_bytes);
         assert_eq!(all, ["0 bytes", "1023 bytes", "1.0 KiB", "8.0 GiB", "16777216.0 TiB"]);
     }

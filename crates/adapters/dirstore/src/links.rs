@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn absolute_links_lead_to_what_is_on_the_host_and_outside() {
+    fn absolute_links_need_existing_external_target() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path().join("r1");
         fs::create_dir_all(root.join("lib")).unwrap();

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_matters_makes_another_id() {
+    fn id_depends_on_path_kind_mode_and_content() {
         let base = [(file("a", false), [1; 32]), (file("b", false), [2; 32])];
         let ids = [
             id(&base),
@@ -228,12 +228,12 @@ mod tests {
 
     /// Ids are persisted, so this value must never change.
     #[test]
-    fn an_id_means_what_it_always_meant() {
+    fn id_matches_golden_value() {
         assert_eq!(golden().id().as_str(), "dir-fc2189ab3448af5004a721816d283fc3c7b908b0");
     }
 
     #[test]
-    fn a_list_is_read_as_it_was_written_and_never_as_that_of_another_release() {
+    fn listing_round_trips_only_for_its_release() {
         let mut listing = golden();
         listing.0[1].others = 0;
         let bytes = listing.to_bytes();
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_may_not_read_stays_so() {
+    fn private_files_stay_private() {
         for (executable, others, mode) in
             [(false, 4, 0o444), (false, 0, 0o400), (true, 5, 0o555), (true, 0, 0o500)]
         {

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     fn ids(names: &str) -> Vec<ReleaseId> {
-        names.split_whitespace().map(|name| name.parse().expect("the test's own name")).collect()
+        names.split_whitespace().map(|name| name.parse().expect("a valid name")).collect()
     }
 
     #[test]

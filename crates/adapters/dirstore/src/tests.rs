@@ -19,7 +19,7 @@ use super::*;
 struct TestStore {
     folder: TempDir,
     store: Store,
-    made: AtomicUsize,
+    next_number: AtomicUsize,
 }
 
 const KEEP: usize = 3;
@@ -39,14 +39,14 @@ impl TestStore {
     async fn with_limits(limits: Limits) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
-        Self { store: store.expect("a new state directory is opened"), folder, made: AtomicUsize::new(0) }
+        Self { store: store.expect("open the store"), folder, next_number: AtomicUsize::new(0) }
     }
 
     /// Creates a release directory with unique content.
     fn release(&self) -> PathBuf {
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let root = self.folder.path().join(format!("source-{number}"));
-        fs::create_dir_all(root.join("bin")).expect("the test makes its own source");
+        fs::create_dir_all(root.join("bin")).expect("create the source");
         write(&root, "bin/serve", &format!("#!/bin/sh\necho {number}\n"), 0o755);
         root
     }
@@ -65,29 +65,29 @@ impl TestStore {
     /// Deletes the repair copies, as a full disk would.
     fn delete_copies(&self) {
         let files = self.releases().join(".originals/files");
-        fs::remove_dir_all(&files).expect("there is a place for them");
-        fs::create_dir(&files).expect("nothing is there");
+        fs::remove_dir_all(&files).expect("remove the repair copies");
+        fs::create_dir(&files).expect("recreate the directory");
     }
 
     /// Verifies and prepares the release, as before a service start. Returns its root.
     async fn begin(&self, release: &Release) -> PathBuf {
-        let root = self.store.verify(&release.id).await.expect("it is whole, or can be mended");
-        let service = "web".parse().expect("the test's own name");
-        self.store.begin(&release.id, &service, None).await.expect("it is made ready");
+        let root = self.store.verify(&release.id).await.expect("verify");
+        let service = "web".parse().expect("a valid name");
+        self.store.begin(&release.id, &service, None).await.expect("prepare the release");
         root
     }
 
     /// Stages the release in `root`, then deletes the source.
     async fn staged(&self, root: &Path) -> (Release, PathBuf) {
         let release = self.resolve(root).await;
-        self.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-        fs::remove_dir_all(root).expect("the source was there");
-        let copy = self.store.verify(&release.id).await.expect("it is whole");
+        self.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        fs::remove_dir_all(root).expect("remove the source");
+        let copy = self.store.verify(&release.id).await.expect("verify");
         (release, copy)
     }
 
     async fn resolve(&self, root: &Path) -> Release {
-        self.store.resolve(text(root)).await.unwrap_or_else(|no| panic!("{}: {no:?}", root.display()))
+        self.store.resolve(text(root)).await.unwrap_or_else(|error| panic!("{}: {error:?}", root.display()))
     }
 
     /// The error message with which `root` is rejected.
@@ -104,7 +104,7 @@ impl TestStore {
     async fn stage_fault(&self, release: &Release) -> (FaultKind, String) {
         let fault = self.store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
         assert_eq!(fault.attempted, format!("stage {} from {}", release.id, release.source));
-        assert!(!self.names().contains(release.id.as_str()), "a failed attempt has its place");
+        assert!(!self.names().contains(release.id.as_str()), "a failed attempt left a release");
         assert!(
             !self.names().iter().any(|name| name.starts_with(".tmp-")),
             "a failed attempt left something"
@@ -114,16 +114,16 @@ impl TestStore {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("the test's own path")
+    path.to_str().expect("a UTF-8 path")
 }
 
 fn write(root: &Path, path: &str, text: &str, mode: u32) {
-    fs::write(root.join(path), text).expect("the test writes its own files");
-    fs::set_permissions(root.join(path), Permissions::from_mode(mode)).expect("and owns them");
+    fs::write(root.join(path), text).expect("write the file");
+    fs::set_permissions(root.join(path), Permissions::from_mode(mode)).expect("set permissions");
 }
 
 fn mode(path: &Path) -> u32 {
-    fs::symlink_metadata(path).expect("it is there").permissions().mode() & 0o7777
+    fs::symlink_metadata(path).expect("read metadata").permissions().mode() & 0o7777
 }
 
 impl Fixture for TestStore {
@@ -143,16 +143,16 @@ impl Fixture for TestStore {
     }
     async fn not_a_release(&self) -> String {
         let root = self.folder.path().join("empty");
-        fs::create_dir_all(&root).expect("the test makes its own source");
+        fs::create_dir_all(&root).expect("create the source");
         text(&root).to_owned()
     }
     async fn withdraw(&self, source: &str) {
-        fs::remove_dir_all(source).expect("the source was there");
+        fs::remove_dir_all(source).expect("remove the source");
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("it is staged");
-        fs::write(&serve, "something else").expect("it is staged");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release is staged");
+        fs::write(&serve, "something else").expect("release is staged");
         self.delete_copies();
     }
 }
@@ -163,7 +163,7 @@ async fn obeys_the_contract() {
 }
 
 #[tokio::test]
-async fn the_content_makes_the_id_and_nothing_else() {
+async fn id_depends_only_on_content() {
     let fixture = TestStore::new().await;
     let one = fixture.release();
     let two = fixture.release();
@@ -198,7 +198,7 @@ async fn the_content_makes_the_id_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn what_is_not_a_release_is_refused_in_words() {
+async fn invalid_release_errors_name_the_cause() {
     let fixture = TestStore::new().await;
     let refused = fixture.refusal(Path::new("relative/path")).await;
     assert_eq!(refused, "must be the absolute path of a directory");
@@ -221,7 +221,7 @@ async fn what_is_not_a_release_is_refused_in_words() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_copied_is_refused() {
+async fn escaping_links_and_special_files_are_rejected() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
@@ -267,47 +267,47 @@ async fn a_release_has_limits() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_found_before_anything_is_written() {
+async fn full_disk_is_detected_before_writing() {
     let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() }).await;
     let release = fixture.resolve(&fixture.release()).await;
-    let (kind, words) = fixture.stage_fault(&release).await;
+    let (kind, message) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Transient);
-    assert!(words.contains("needs 16777216.0 TiB of free space, "), "{words}");
+    assert!(message.contains("needs 16777216.0 TiB of free space, "), "{message}");
     assert_eq!(fixture.names(), BTreeSet::new());
 }
 
 #[tokio::test]
-async fn a_source_that_is_gone_or_another_one_now_is_not_staged() {
+async fn missing_or_changed_source_is_not_staged() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     let release = fixture.resolve(&root).await;
     write(&root, "bin/serve", "changed", 0o755);
-    let (kind, words) = fixture.stage_fault(&release).await;
+    let (kind, message) = fixture.stage_fault(&release).await;
     let now = fixture.resolve(&root).await.id;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(words.contains(&format!("now contains {now}: it was changed since the push")), "{words}");
+    assert!(message.contains(&format!("now contains {now}: it was changed since the push")), "{message}");
 
     write(&root, "bin/serve", "changed", 0o644);
-    let (kind, words) = fixture.stage_fault(&release).await;
+    let (kind, message) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(words.ends_with("bin/serve is not executable; chmod +x it"), "{words}");
+    assert!(message.ends_with("bin/serve is not executable; chmod +x it"), "{message}");
 
     fs::remove_dir_all(&root).unwrap();
-    let (kind, words) = fixture.stage_fault(&release).await;
+    let (kind, message) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(words.ends_with(&format!("there is no directory {} on this host", root.display())), "{words}");
+    assert!(message.ends_with(&format!("there is no directory {} on this host", root.display())), "{message}");
 }
 
 #[tokio::test]
-async fn a_copy_is_whole_and_read_only() {
+async fn staged_copy_is_complete_and_read_only() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     fs::create_dir_all(root.join("share/deep/empty")).unwrap();
     write(&root, "share/deep/data", &"0123456789".repeat(50_000), 0o666);
     symlink("../share/deep/data", root.join("bin/data")).unwrap();
     let release = fixture.resolve(&root).await;
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let copy = fixture.store.verify(&release.id).await.expect("it is whole");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    let copy = fixture.store.verify(&release.id).await.expect("verify");
     assert_eq!(copy, fixture.releases().join(release.id.as_str()));
     for (path, expected) in [
         ("", 0o555),
@@ -325,10 +325,10 @@ async fn a_copy_is_whole_and_read_only() {
 }
 
 #[tokio::test]
-async fn what_an_interrupted_attempt_left_is_removed_at_the_start() {
+async fn open_removes_leftover_temporary_files() {
     let fixture = TestStore::new().await;
     let release = fixture.resolve(&fixture.release()).await;
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
     let left = fixture.releases().join(".tmp-dir-0123/deep");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join("file"), "half").unwrap();
@@ -340,23 +340,23 @@ async fn what_an_interrupted_attempt_left_is_removed_at_the_start() {
 }
 
 #[tokio::test]
-async fn the_order_of_staging_outlives_the_agent() {
+async fn staging_order_survives_restart() {
     let fixture = TestStore::new().await;
     let mut releases = Vec::new();
     for _ in 0..KEEP {
         let release = fixture.resolve(&fixture.release()).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
         releases.push(release);
     }
     fixture.store.stage(&releases[0], &Progress::ignored()).await.expect("it is staged again");
     let store = Store::open(fixture.releases(), 2).expect("it is opened");
-    let removed = store.collect(&BTreeSet::new()).await.expect("one is too many");
+    let removed = store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(removed, [releases[1].id.clone()]);
     assert_eq!(fixture.names().len(), KEEP, "two releases and the order");
 }
 
 #[tokio::test]
-async fn what_is_no_release_is_not_listed() {
+async fn unrelated_entries_are_not_listed() {
     let fixture = TestStore::new().await;
     fs::write(fixture.releases().join("README"), "not ours").unwrap();
     fs::create_dir(fixture.releases().join("has space")).unwrap();
@@ -364,7 +364,7 @@ async fn what_is_no_release_is_not_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_attempts_at_once_do_not_meet() {
+async fn concurrent_staging_succeeds() {
     let fixture = TestStore::new().await;
     let one = fixture.resolve(&fixture.release()).await;
     let two = fixture.resolve(&fixture.release()).await;
@@ -377,7 +377,7 @@ async fn two_attempts_at_once_do_not_meet() {
         store.stage(&one, &no_progress)
     );
     for result in [staged.0, staged.1, staged.2, staged.3] {
-        result.expect("it is staged");
+        result.expect("release is staged");
     }
     assert_eq!(store.staged().await.unwrap(), BTreeSet::from([one.id, two.id]));
 }

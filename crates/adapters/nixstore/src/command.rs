@@ -309,8 +309,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read_from_all_that_call_themselves_nix() {
-        for (said, expected) in [
+    fn parses_nix_and_lix_versions() {
+        for (output, expected) in [
             ("nix-store (Nix) 2.8.0\n", Some((2, 8))),
             ("nix-store (Nix) 2.34.8", Some((2, 34))),
             ("nix-store (Nix) 2.4pre20210601_5985b8b", Some((2, 4))),
@@ -319,12 +319,12 @@ mod tests {
             ("something else", None),
             ("", None),
         ] {
-            assert_eq!(version(said), expected, "{said}");
+            assert_eq!(version(output), expected, "{output}");
         }
     }
 
     #[test]
-    fn a_failure_is_told_by_its_last_error() {
+    fn failure_shows_last_relevant_error() {
         let ended = |stderr: &[&str]| CommandError::Exited {
             status: "exit status: 1".into(),
             stderr: stderr.iter().map(|line| (*line).to_owned()).collect(),
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_caches_said_is_remembered_by_this_agent_alone() {
+    fn nix_cache_directory_is_private_to_agent() {
         let nix = Nix::new(Options::of(Path::new("/state")));
         let command = nix.command(Path::new("nix"), &Invocation::nix(Duration::ZERO));
         let set = |name: &str| command.as_std().get_envs().find(|(key, _)| *key == name);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn only_another_store_than_the_usual_is_told_where_it_is() {
+    fn only_custom_store_has_a_prefix() {
         assert_eq!(custom_prefix(Path::new("/nix/store")), None);
         assert_eq!(custom_prefix(Path::new("/tmp/x/nix/store")), Some(Path::new("/tmp/x/nix")));
     }

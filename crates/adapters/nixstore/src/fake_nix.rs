@@ -11,7 +11,7 @@ pub(crate) const NAME: &str = "00000000000000000000000000000000-web-1";
 /// arms that match on the command line.
 pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
     let bin = folder.join("bin");
-    fs::create_dir_all(&bin).expect("the test's own directory");
+    fs::create_dir_all(&bin).expect("create the directory");
     for (program, arms) in [("nix-store", nix_store), ("nix", nix)] {
         let script = format!(
             "#!/bin/sh\necho \"$*\" >> {}/asked\ncase \"$*\" in\n--version) echo 'nix-store (Nix) 2.31.5' ;;\n{arms}\nesac\n",
@@ -33,13 +33,13 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
 
 /// The logged invocations, one per line.
 pub(crate) fn invocations(folder: &Path) -> String {
-    fs::read_to_string(folder.join("asked")).expect("it was asked")
+    fs::read_to_string(folder.join("asked")).expect("read the invocation log")
 }
 
 pub(crate) fn make_executable(program: &Path) {
-    fs::set_permissions(program, fs::Permissions::from_mode(0o755)).expect("the test's own file");
+    fs::set_permissions(program, fs::Permissions::from_mode(0o755)).expect("set permissions");
 }
 
 pub(crate) fn open(options: Options) -> Store {
-    Store::open(options).expect("the test's own directories")
+    Store::open(options).expect("open the store")
 }

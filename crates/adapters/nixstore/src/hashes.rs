@@ -37,12 +37,12 @@ mod tests {
     use crate::fake_nix;
 
     #[tokio::test]
-    async fn every_path_of_the_closure_has_its_hash_in_one_order() {
-        for (said, wanted) in [("echo h1; echo h2", Some("/s/a h1\n/s/b h2\n")), ("echo h1", None)] {
+    async fn closure_hashes_are_complete_and_sorted() {
+        for (script, expected) in [("echo h1; echo h2", Some("/s/a h1\n/s/b h2\n")), ("echo h1", None)] {
             let folder = tempfile::tempdir().unwrap();
-            let arms = format!("*--requisites*) echo /s/b; echo /s/a ;;\n*'--hash /s/a /s/b'*) {said} ;;");
+            let arms = format!("*--requisites*) echo /s/b; echo /s/a ;;\n*'--hash /s/a /s/b'*) {script} ;;");
             let store = fake_nix::open(fake_nix::options(folder.path(), &arms, ""));
-            assert_eq!(store.hashes(&fake_nix::NAME.parse().unwrap()).await.ok().as_deref(), wanted);
+            assert_eq!(store.hashes(&fake_nix::NAME.parse().unwrap()).await.ok().as_deref(), expected);
         }
     }
 }

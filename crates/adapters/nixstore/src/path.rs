@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_path_is_its_release_and_back() {
+    fn store_path_round_trips_through_release_id() {
         let text = format!("/nix/store/{HASH}-web-1.2+git?x=y_z");
         let path = parse(&text).unwrap();
         assert_eq!(path.as_str(), text);
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_path_hears_why() {
+    fn invalid_store_path_errors_name_the_cause() {
         let bad_letter = HASH.replace('x', "e");
         let short = &HASH[1..];
         for (text, expected) in [

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_and_bytes_are_counted_from_what_nix_says() {
+    fn progress_is_parsed_from_nix_log() {
         let mut tracker = ProgressTracker::new(2, 900);
         let mut parse_line = |line: &str| tracker.parse_line(&format!("@nix {line}"));
         let copy = r#""text":"copying path","type":100}"#;
@@ -148,12 +148,12 @@ mod tests {
         assert_eq!(
             parse_line(r#"{"action":"result","fields":[5,5,0,0],"id":5,"type":105}"#),
             LogLine::Ignored,
-            "of a build"
+            "build progress is ignored"
         );
     }
 
     #[test]
-    fn what_is_for_people_is_kept_as_they_read_it_elsewhere() {
+    fn log_messages_become_plain_text() {
         let mut tracker = ProgressTracker::default();
         let error = r#"@nix {"action":"msg","level":0,"msg":"\u001b[31;1merror:\u001b[0m it broke","raw_msg":"it \u001b[1mbroke\u001b[0m"}"#;
         assert_eq!(tracker.parse_line(error), LogLine::Text("error: it broke".into()));

@@ -113,11 +113,11 @@ mod tests {
     use super::*;
 
     fn id(name: &str) -> ReleaseId {
-        name.parse().expect("the test's own name")
+        name.parse().expect("a valid name")
     }
 
     #[test]
-    fn only_what_was_noted_and_leads_somewhere_is_staged() {
+    fn staged_requires_mark_and_valid_link() {
         let folder = tempfile::tempdir().unwrap();
         let roots = Roots::open(folder.path().join("roots")).unwrap();
         assert_eq!(roots.staged().unwrap(), []);
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(roots.staged().unwrap(), [id("a")]);
         assert!(roots.has(&id("b")).unwrap() && !roots.has(&id("d")).unwrap());
         roots.mark_staged(&id("b")).unwrap();
-        assert_eq!(roots.staged().unwrap(), [id("a"), id("b")], "staged again, it is whole");
+        assert_eq!(roots.staged().unwrap(), [id("a"), id("b")], "restaging clears the damage mark");
         roots.remove(&id("a")).unwrap();
         roots.remove(&id("a")).unwrap();
         assert_eq!(roots.staged().unwrap(), [id("b")]);

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_host_lacks_is_no_word_on_the_service() {
+    fn resource_exhaustion_excludes_network_errors() {
         use rustix::io::Errno;
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL] {
             assert!(is_resource_exhaustion(&errno.into()), "{errno}");

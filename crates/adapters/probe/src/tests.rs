@@ -12,7 +12,7 @@ use super::*;
 
 mod command;
 mod grpc;
-mod parting;
+mod shutdown;
 
 /// Timeout for events that a test expects.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ impl Service {
 }
 
 /// With `None`, the server keeps the connection open and never responds.
-async fn service(answer: Option<&'static str>) -> Service {
+async fn service(response: Option<&'static str>) -> Service {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
     let (sender, requests) = mpsc::unbounded_channel();
@@ -48,9 +48,9 @@ async fn service(answer: Option<&'static str>) -> Service {
         while let Ok((mut stream, _)) = listener.accept().await {
             let request = read_request(&mut stream).await;
             let _ = sender.send(request);
-            match answer {
-                Some(answer) => {
-                    let _ = stream.write_all(answer.as_bytes()).await;
+            match response {
+                Some(response) => {
+                    let _ = stream.write_all(response.as_bytes()).await;
                 }
                 None => silent.push(stream),
             }
@@ -90,7 +90,7 @@ async fn unused_address() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn the_status_wanted_passes_and_the_request_is_as_told() {
+async fn http_probe_uses_configured_request_and_status() {
     let mut service = service(Some("HTTP/1.1 204 No Content\r\n\r\n")).await;
     let spec = ProbeSpec::Http {
         path: "/healthz?deep=1".into(),
@@ -120,13 +120,13 @@ async fn without_a_host_header_the_address_is_sent() {
 }
 
 #[tokio::test]
-async fn an_answer_without_an_end_is_an_answer() {
+async fn incomplete_body_still_passes() {
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\nthe beg")).await;
     assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
 }
 
 #[tokio::test]
-async fn every_probe_has_a_connection_of_its_own() {
+async fn each_probe_opens_a_new_connection() {
     let mut service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
     for _ in 0..3 {
         assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
@@ -135,24 +135,24 @@ async fn every_probe_has_a_connection_of_its_own() {
 }
 
 #[tokio::test]
-async fn every_failure_has_words_for_people() {
-    for (answer, words) in [
+async fn failures_have_readable_messages() {
+    for (response, expected) in [
         ("HTTP/1.1 503 Service Unavailable\r\n\r\n", "GET /healthz answered 503"),
         ("HTTP/1.1 302 Found\r\nlocation: /elsewhere\r\n\r\n", "GET /healthz answered 302"),
         ("", "GET /healthz: the connection was closed before a response"),
         ("HTTP/1.1 20", "GET /healthz: the connection was closed before a response"),
         ("SSH-2.0-OpenSSH_9.9\r\n", "GET /healthz: the response is not HTTP"),
     ] {
-        let mut service = service(Some(answer)).await;
+        let mut service = service(Some(response)).await;
         let probed = probe(&http("/healthz", TEST_TIMEOUT), service.address).await;
-        assert_eq!(probed, Err(words.into()), "after {answer:?}");
+        assert_eq!(probed, Err(expected.into()), "after {response:?}");
         service.request().await;
         assert!(service.requests.is_empty(), "a redirect was followed, or a failure tried again");
     }
 }
 
 #[tokio::test]
-async fn a_silent_service_is_left_when_the_time_is_over() {
+async fn unresponsive_service_times_out() {
     let service = service(None).await;
     let timeout = Duration::from_millis(50);
     assert_eq!(
@@ -162,7 +162,7 @@ async fn a_silent_service_is_left_when_the_time_is_over() {
 }
 
 #[tokio::test]
-async fn a_service_that_drips_is_left_when_the_time_is_over() {
+async fn trickling_headers_time_out() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
     let dripping = tokio::spawn(async move {
@@ -183,14 +183,14 @@ async fn a_service_that_drips_is_left_when_the_time_is_over() {
 }
 
 #[tokio::test]
-async fn a_connection_is_all_that_tcp_wants() {
+async fn tcp_probe_passes_on_connect() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
     assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, Ok(()));
 }
 
 #[tokio::test]
-async fn where_nobody_listens_the_connection_is_refused() {
+async fn closed_port_reports_connection_refused() {
     let address = unused_address().await;
     let refused = Err(format!("connect to {address}: connection refused"));
     assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, refused);
@@ -198,7 +198,7 @@ async fn where_nobody_listens_the_connection_is_refused() {
 }
 
 #[tokio::test]
-async fn a_connection_that_does_not_come_about_is_given_up() {
+async fn hanging_connect_times_out() {
     // Nothing accepts from this backlog of one, so further connections hang.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
@@ -210,13 +210,13 @@ async fn a_connection_that_does_not_come_about_is_given_up() {
         queued.push(stream);
         assert!(queued.len() < 100, "the queue never fills");
     }
-    let words = Err(format!("connect to {address}: no connection within 100 ms"));
-    assert_eq!(probe(&ProbeSpec::Tcp { timeout }, address).await, words);
-    assert_eq!(probe(&http("/", timeout), address).await, words);
+    let expected = Err(format!("connect to {address}: no connection within 100 ms"));
+    assert_eq!(probe(&ProbeSpec::Tcp { timeout }, address).await, expected);
+    assert_eq!(probe(&http("/", timeout), address).await, expected);
 }
 
 #[tokio::test]
-async fn what_cannot_be_sent_is_a_failure_not_a_panic() {
+async fn invalid_request_fails_without_panic() {
     let address = unused_address().await;
     for path in ["no slash", "noslash", "", "/a b"] {
         let failure = probe(&http(path, TEST_TIMEOUT), address).await.expect_err("it was sent");

@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_shown_as_people_write_them() {
+    fn timeouts_are_human_readable() {
         assert_eq!(format_timeout(Duration::from_secs(2)), "2 s");
         assert_eq!(format_timeout(Duration::from_millis(1500)), "1500 ms");
     }

@@ -240,13 +240,13 @@ mod tests {
 
     use super::*;
 
-    const HERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
-    const THERE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
+    const HOST_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const OTHER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
     const ONE: KeyId = KeyId([1; 32]);
     const TWO: KeyId = KeyId([2; 32]);
 
     fn host() -> Owner {
-        Owner::Host { host: "i-1".parse().unwrap(), address: HERE }
+        Owner::Host { host: "i-1".parse().unwrap(), address: HOST_IP }
     }
 
     fn excerpt(cluster: &str, revision: u64, keys: &[KeyId]) -> Excerpt {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_counts_at_its_address_and_a_job_for_twelve_hours_and_its_token_once() {
+    fn keys_are_limited_by_address_ttl_and_token_reuse() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keys.json");
         let job = || Owner::Token { issuer: "ci".into(), claims: BTreeMap::new() };
@@ -271,12 +271,12 @@ mod tests {
         book.note(TWO, job(), token()).unwrap();
 
         let book = Book::open(&file, "prod");
-        assert!(book.get(ONE, HERE).is_some() && book.get(ONE, THERE).is_none());
-        assert!(book.get(TWO, THERE).is_some());
+        assert!(book.get(ONE, HOST_IP).is_some() && book.get(ONE, OTHER_IP).is_none());
+        assert!(book.get(TWO, OTHER_IP).is_some());
         assert!(book.note(KeyId([3; 32]), job(), token()).is_err());
         book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= USER_KEY_TTL_MS);
-        assert!(book.get(ONE, HERE).is_some() && book.get(TWO, HERE).is_none());
-        assert!(Book::open(&file, "staging").get(ONE, HERE).is_none());
+        assert!(book.get(ONE, HOST_IP).is_some() && book.get(TWO, HOST_IP).is_none());
+        assert!(Book::open(&file, "staging").get(ONE, HOST_IP).is_none());
     }
 
     #[test]
@@ -301,15 +301,15 @@ mod tests {
     }
 
     #[test]
-    fn the_fleet_has_the_last_word_on_a_key() {
+    fn fleet_state_overrides_local_keys() {
         let dir = tempfile::tempdir().unwrap();
         let book = Book::open(&dir.path().join("keys.json"), "prod");
-        let known = || [ONE, TWO].map(|key| book.get(key, HERE).is_some());
+        let known = || [ONE, TWO].map(|key| book.get(key, HOST_IP).is_some());
         book.merge(&excerpt("c1", 9, &[ONE]), |_| true);
         book.note(TWO, host(), None).unwrap();
         book.merge(&excerpt("c1", 8, &[]), |_| true);
         book.merge(&excerpt("c1", 10, &[]), |_| false);
-        assert_eq!(known(), [true, true], "neither a second key, an old word nor silence ends the first");
+        assert_eq!(known(), [true, true], "the first key must not be revoked yet");
         book.lock().merge(
             &excerpt("c1", 10, &[ONE]),
             |_| true,

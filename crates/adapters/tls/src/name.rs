@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn valid_names_round_trip() {
         for (text, fleet, kind, own) in [
             ("spiffe://prod/host/h1", "spiffe://prod", Kind::Host, "h1"),
             ("spiffe://prod/person/ann", "spiffe://prod", Kind::Person, "ann"),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_nobody_is_no_name() {
+    fn invalid_names_are_rejected() {
         for text in [
             "",
             "h1",

@@ -84,7 +84,7 @@ mod tests {
     use crate::{Authority, Credentials, Kind};
 
     #[test]
-    fn a_certificate_for_a_public_key_works_with_the_private_key() {
+    fn certified_public_key_matches_private_key() {
         let dir = tempfile::tempdir().unwrap();
         let key = PublicKey::of_key_file(&dir.path().join("tls.key")).unwrap();
         assert_eq!(key.to_string().parse(), Ok(key));

@@ -36,10 +36,10 @@ async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Resul
     let served = tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let Ok((mut wire, shown)) = accept(stream, &credentials).await else { continue };
+            let Ok((mut wire, peer)) = accept(stream, &credentials).await else { continue };
             // The write fails if the client has rejected this server.
             let _ = wire.write_all(b"hello").await.and(wire.shutdown().await);
-            return shown.map(|shown| shown.identity());
+            return peer.map(|peer| peer.identity());
         }
     });
     (address, served)
@@ -55,44 +55,45 @@ async fn read_greeting(mut connector: Connector, address: SocketAddr) -> Result<
 }
 
 #[tokio::test]
-async fn both_ends_learn_who_the_other_one_is() {
+async fn handshake_authenticates_both_peers() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&host("Prod")).unwrap();
     let h1 = issue(&ca, Kind::Host, "h1", dir.path());
     let h2 = issue(&ca, Kind::Host, "h2", dir.path());
     let ann = issue(&ca, Kind::Person, "ann", dir.path());
-    for (caller, told) in [(h2, "spiffe://prod/host/h2"), (ann, "spiffe://prod/person/ann")] {
+    for (caller, name) in [(h2, "spiffe://prod/host/h2"), (ann, "spiffe://prod/person/ann")] {
         let (address, served) = serve(h1.clone()).await;
         let connector = Connector::new(caller).to_host(Some(host("h1")));
         let (text, wire) = read_greeting(connector, address).await.unwrap();
         assert_eq!(text, "hello");
         assert!(matches!(wire, Wire::Dialed(..)));
-        assert_eq!(served.await.unwrap().unwrap().unwrap(), Identity::Certified(told.parse().unwrap()));
+        assert_eq!(served.await.unwrap().unwrap().unwrap(), Identity::Certified(name.parse().unwrap()));
     }
 }
 
 #[tokio::test]
-async fn nobody_speaks_to_a_server_that_is_not_who_it_should_be() {
+async fn client_rejects_wrong_server_identity() {
     let dir = tempfile::tempdir().unwrap();
-    let (prod, other) = (Authority::new(&host("prod")).unwrap(), Authority::new(&host("prod")).unwrap());
+    let prod = Authority::new(&host("prod")).unwrap();
+    let other = Authority::new(&host("prod")).unwrap();
     let ann = issue(&prod, Kind::Person, "ann", dir.path());
-    let stranger = issue(&other, Kind::Host, "h1", &dir.path().join("other"));
+    let untrusted = issue(&other, Kind::Host, "h1", &dir.path().join("other"));
     let bob = issue(&prod, Kind::Person, "bob", dir.path());
     let h2 = issue(&prod, Kind::Host, "h2", dir.path());
-    for (server, wanted, why) in [
-        (stranger, None, "not signed by the CA that is trusted here"),
+    for (server, wanted, expected) in [
+        (untrusted, None, "not signed by the CA that is trusted here"),
         (bob, None, "not for servers"),
         (h2, Some(host("h1")), "that of spiffe://prod/host/h2, not of h1"),
     ] {
         let (address, served) = serve(server).await;
         let refused = read_greeting(Connector::new(ann.clone()).to_host(wanted), address).await.unwrap_err();
-        assert!(refused.contains(why), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
         served.abort();
     }
 }
 
 #[tokio::test]
-async fn plaintext_is_spoken_only_where_that_is_allowed() {
+async fn plaintext_fallback_must_be_enabled() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&host("prod")).unwrap();
     let h1 = issue(&ca, Kind::Host, "h1", dir.path());
@@ -120,11 +121,11 @@ async fn plaintext_is_spoken_only_where_that_is_allowed() {
     let (address, served) = serve(h1).await;
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(b"PRI * HTTP/2.0").await.unwrap();
-    assert!(served.await.unwrap().is_none(), "nothing is shown in plaintext");
+    assert!(served.await.unwrap().is_none(), "plaintext has no identity");
 }
 
 #[test]
-fn a_certificate_is_told_what_is_wrong_with_it() {
+fn certificate_errors_name_the_cause() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&host("prod")).unwrap();
     let chain = |name: &str, kind| {
@@ -146,7 +147,7 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
     assert_eq!(trust.verify_client(&h1, now).unwrap().host(), Some(host("h1")));
     assert_eq!(trust.verify_server(&h1, now).unwrap().host(), Some(host("h1")));
     assert_eq!(trust.verify_client(&ann, now).unwrap().host(), None);
-    for (said, why) in [
+    for (result, expected) in [
         (trust.verify_client(&[], now), "shows no certificate"),
         (trust.verify_client(&h1, at(31)), "expired at 20"),
         (trust.verify_client(&h1, at(-3)), "not valid before"),
@@ -158,14 +159,14 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
         ),
         (TrustStore { anchors: Vec::new(), ..trust.clone() }.verify_client(&h1, now), "not signed by the CA"),
     ] {
-        let told = said.unwrap_err().to_string();
-        assert!(told.contains(why), "{told:?} does not say {why:?}");
+        let message = result.unwrap_err().to_string();
+        assert!(message.contains(expected), "{message:?} does not say {expected:?}");
     }
     assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key cannot issue certificates");
 }
 
 #[test]
-fn files_are_read_again_and_a_broken_one_changes_nothing() {
+fn refresh_reloads_only_valid_files() {
     let dir = tempfile::tempdir().unwrap();
     let ca = Authority::new(&host("prod")).unwrap();
     let folder = dir.path().join("h1");
@@ -205,7 +206,7 @@ fn a_ca_is_kept_and_never_overwritten() {
 }
 
 #[test]
-fn the_version_of_an_old_root_is_named() {
+fn x509_v1_root_error_names_the_version() {
     // From `openssl x509 -req -signkey` of OpenSSL 3.0.
     let pem = "\
 -----BEGIN CERTIFICATE-----

@@ -31,20 +31,21 @@ fn random_node(world: &World) -> Option<RunningNode> {
 
 /// Appends a unique number. Never retries, because the state machine does not deduplicate.
 pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
-    let (started, within) = (world.step(), world.rng.millis(100..=3000));
+    let started = world.step();
+    let within = world.rng.millis(100..=3000);
     let number = started;
     let seen = match up.unless_crashed(up.node.propose(Append(number), within)).await {
         Some(Ok((revision, place))) => {
             let state = up.node.state().borrow().clone();
             if state.newest < revision || state.entries.get(place - 1) != Some(&number) {
-                record_violation(format!("{} acknowledged {number}, and does not show it", up.name));
+                record_violation(format!("{} acknowledged {number} but has not applied it", up.name));
             }
             world.count_event("appended");
             Outcome::Appended { number, place }
         }
         None => Outcome::Unknown { number },
         Some(Err(error)) if error.may_still_commit() => {
-            world.count_event("left open");
+            world.count_event("unknown outcome");
             Outcome::Unknown { number }
         }
         Some(Err(ProposeError::Stopped { .. })) => {
@@ -63,7 +64,8 @@ pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
 
 /// Performs a linearizable read: confirms leadership, then reads the list.
 async fn read(world: &World, up: &RunningNode) {
-    let (started, within) = (world.step(), world.rng.millis(100..=2000));
+    let started = world.step();
+    let within = world.rng.millis(100..=2000);
     if up.unless_crashed(up.node.confirm_leader(within)).await == Some(true) {
         let state = up.node.state().borrow().clone();
         let seen = Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };

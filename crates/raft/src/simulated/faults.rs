@@ -22,12 +22,12 @@ pub(super) async fn inject(world: World, until: Instant) {
             0..14 => split(&world),
             14..22 => one_way(&world),
             22..38 => {
-                world.log("the network is well");
+                world.log("network restored");
                 world.net.heal();
             }
             38..45 => {
                 let percent = world.rng.pick(&[0, 5, 20]);
-                world.log(format!("{percent} of 100 messages are lost"));
+                world.log(format!("dropping {percent}% of messages"));
                 world.net.set_loss(percent);
             }
             45..63 => crash(&world),
@@ -52,11 +52,12 @@ fn split(world: &World) {
 
 /// Cuts either all inbound or all outbound links of one host.
 fn one_way(world: &World) {
-    let (all, deaf) = (names(), world.rng.percent(50));
+    let all = names();
+    let inbound = world.rng.percent(50);
     let one = pick_target(world);
-    world.log(format!("{one} is {}", if deaf { "deaf" } else { "mute" }));
+    world.log(format!("{one} is {}", if inbound { "unable to receive" } else { "unable to send" }));
     let others = all.into_iter().filter(|other| *other != one);
-    world.net.cut(others.map(|other| if deaf { (other, one.clone()) } else { (one.clone(), other) }));
+    world.net.cut(others.map(|other| if inbound { (other, one.clone()) } else { (one.clone(), other) }));
 }
 
 /// Picks a random node, with a bias towards the leader.
@@ -73,7 +74,9 @@ fn crash(world: &World) {
 fn crash_one(world: &World, name: &NodeId, loses_power: bool) {
     world.crash(name, loses_power);
     let after = if world.rng.percent(60) { 5..=200 } else { 400..=5000 };
-    let (world, name, after) = (world.clone(), name.clone(), world.rng.millis(after));
+    let world = world.clone();
+    let name = name.clone();
+    let after = world.rng.millis(after);
     drop(Runtime::spawn(async move {
         sleep(after).await;
         world.start(&name).await;
@@ -81,7 +84,9 @@ fn crash_one(world: &World, name: &NodeId, loses_power: bool) {
 }
 
 fn slow_disk(world: &World) {
-    let (name, world, lasts) = (pick_target(world), world.clone(), world.rng.millis(300..=4000));
+    let name = pick_target(world);
+    let world = world.clone();
+    let lasts = world.rng.millis(300..=4000);
     world.log(format!("the disk of {name} is slow"));
     world.set_flush_latency(&name, SLOW_FLUSH_MS);
     drop(Runtime::spawn(async move {
@@ -93,7 +98,9 @@ fn slow_disk(world: &World) {
 /// Cuts the leader's power during a slow flush, so that it loses entries that it may have replicated.
 fn crash_leader_during_flush(world: &World) {
     let Some(leader) = world.some_leader() else { return };
-    let (name, world, after) = (leader.name, world.clone(), world.rng.millis(50..=600));
+    let name = leader.name;
+    let world = world.clone();
+    let after = world.rng.millis(50..=600);
     world.log(format!("the disk of {name} is slow, and then it loses its power"));
     world.set_flush_latency(&name, SLOW_FLUSH_MS);
     drop(Runtime::spawn(async move {
@@ -107,9 +114,10 @@ fn crash_leader_during_flush(world: &World) {
 fn change_voters(world: &World) {
     let Some(leader) = world.some_leader() else { return };
     let voters = world.rng.sample(&names(), world.rng.pick(&[3, 3, 4, 5]));
-    let (world, remove) = (world.clone(), world.rng.percent(30));
+    let world = world.clone();
+    let remove = world.rng.percent(30);
     drop(Runtime::spawn(async move {
-        world.log(format!("{} is asked to have these vote: {voters:?}", leader.name));
+        world.log(format!("{} changes the voters to: {voters:?}", leader.name));
         let changed = leader.unless_crashed(set_voters(&leader, &voters, remove)).await;
         world.log(format!("{} on {voters:?}: {}", leader.name, describe(changed)));
         if changed == Some(true) {
@@ -120,15 +128,16 @@ fn change_voters(world: &World) {
 
 fn describe(changed: Option<bool>) -> &'static str {
     match changed {
-        Some(true) => "they vote",
-        Some(false) => "it did not come to that",
-        None => "nothing, as it crashed",
+        Some(true) => "succeeded",
+        Some(false) => "failed",
+        None => "crashed",
     }
 }
 
 /// Adds any missing members, and makes `voters` the set of voters.
 pub(super) async fn set_voters(leader: &RunningNode, voters: &[NodeId], remove: bool) -> bool {
-    let (node, within) = (&leader.node, Duration::from_secs(4));
+    let node = &leader.node;
+    let within = Duration::from_secs(4);
     let known: BTreeMap<_, _> = node.status().borrow().members();
     for name in voters.iter().filter(|name| !known.contains_key(*name)) {
         if node.add_learner(name.clone(), address(name), within).await.is_err() {
@@ -150,7 +159,7 @@ fn transfer_leadership(world: &World) {
     let Some(leader) = world.some_leader() else { return };
     let world = world.clone();
     drop(Runtime::spawn(async move {
-        world.log(format!("{} is asked to hand over", leader.name));
+        world.log(format!("{} transfers leadership", leader.name));
         let handed = leader.unless_crashed(leader.node.transfer_leadership(Duration::from_secs(2))).await;
         if handed.is_some_and(|handed| handed.is_ok()) {
             world.count_event("handed over");

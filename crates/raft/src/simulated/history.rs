@@ -48,18 +48,18 @@ fn rank(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Opti
     match call.seen {
         Outcome::Appended { number, place } => match places.get(&number) {
             Some(found) if *found == place => Ok(Some(2 * place)),
-            Some(found) => Err(format!("{call:?} stands at place {found} in the end")),
+            Some(found) => Err(format!("{call:?} ended up at place {found}")),
             None => Err(format!("acknowledged, and lost: {call:?}")),
         },
         Outcome::Unknown { number } => Ok(places.get(&number).map(|place| 2 * place)),
         Outcome::Refused { number } if places.contains_key(&number) => {
-            Err(format!("refused for good, and applied: {call:?}"))
+            Err(format!("refused, but applied: {call:?}"))
         }
         Outcome::Refused { .. } => Ok(None),
         Outcome::Read { length, last }
             if length.checked_sub(1).map(|at| list.get(at)) != last.as_ref().map(Some) =>
         {
-            Err(format!("nobody else saw such a list: {call:?}"))
+            Err(format!("inconsistent read: {call:?}"))
         }
         Outcome::Read { length, .. } => Ok(Some(2 * length + 1)),
     }
@@ -73,14 +73,15 @@ fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
     let mut returned: Vec<_> =
         ordered.iter().filter(|(call, _)| !matches!(call.seen, Outcome::Unknown { .. })).collect();
     returned.sort_by_key(|(call, _)| call.returned);
-    let (mut ended, mut furthest) = (returned.into_iter().peekable(), None);
+    let mut ended = returned.into_iter().peekable();
+    let mut furthest = None;
     for (call, place) in started {
         while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned < call.started) {
             furthest = furthest.filter(|(_, place)| earlier.1 <= *place).or(Some(*earlier));
         }
         if let Some((earlier, _)) = furthest.filter(|(_, furthest)| place < furthest) {
             return Err(format!(
-                "not linearizable: {earlier:?} had ended, and then {call:?} began and was before it"
+                "not linearizable: {earlier:?} returned before {call:?} started, but is ordered after it"
             ));
         }
     }
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_machine_could_have_shown_is_fine() {
+    fn linearizable_history_is_accepted() {
         let calls = [
             call(1, 9, appended(7, 2)),
             call(2, 3, appended(5, 1)),
@@ -122,15 +123,15 @@ mod tests {
     }
 
     #[test]
-    fn what_no_single_machine_could_have_shown_is_found() {
+    fn non_linearizable_histories_are_rejected() {
         for (calls, list, why) in [
             (vec![call(1, 2, appended(5, 1))], vec![], "lost"),
             (vec![call(1, 2, appended(5, 1))], vec![6, 5], "place 2"),
             (vec![], vec![5, 6, 5], "twice: [5]"),
             (vec![call(1, 2, Outcome::Refused { number: 5 })], vec![5], "refused"),
-            (vec![call(1, 2, read(1, 6))], vec![5], "nobody else"),
-            (vec![call(1, 2, read(2, 6))], vec![5], "nobody else"),
-            (vec![call(1, 2, Outcome::Read { length: 1, last: None })], vec![5], "nobody else"),
+            (vec![call(1, 2, read(1, 6))], vec![5], "inconsistent read"),
+            (vec![call(1, 2, read(2, 6))], vec![5], "inconsistent read"),
+            (vec![call(1, 2, Outcome::Read { length: 1, last: None })], vec![5], "inconsistent read"),
             // A stale read.
             (
                 vec![call(1, 2, appended(5, 1)), call(3, 4, Outcome::Read { length: 0, last: None })],

@@ -15,7 +15,7 @@
 //! - once the faults stop, every node restarts and the group makes progress.
 //!
 //! During a run, this crate must use only tokio's clock and must not start threads; otherwise
-//! `a_run_is_a_function_of_its_seed` fails.
+//! `same_seed_produces_same_run` fails.
 //!
 //! The state machine is a list, because the fleet machine is idempotent and would hide duplicate commands.
 
@@ -65,7 +65,7 @@ fn run_seed(seed: u64) -> RunResult {
     runtime.block_on(Runtime::scope(seed, async {
         let world = World::new(seed);
         let end = timeout(10 * (FAULT_DURATION + RECOVERY_TIMEOUT), run(&world)).await;
-        let end = end.unwrap_or_else(|_| Err("it does not end".to_owned()));
+        let end = end.unwrap_or_else(|_| Err("the run did not finish".to_owned()));
         let mut event_counts = world.event_counts();
         event_counts.extend(world.net.answered());
         RunResult { calls: world.calls(), trace: world.trace(), event_counts, end }
@@ -96,7 +96,7 @@ async fn run(world: &World) -> Result<(), String> {
 async fn settle(world: &World) -> Result<Vec<u64>, String> {
     // Let pending restarts and disk slowdowns finish.
     sleep(Duration::from_secs(6)).await;
-    world.log("from now on all is well");
+    world.log("all faults cleared");
     world.net.heal();
     for name in names() {
         world.set_flush_latency(&name, FAST_FLUSH_MS);
@@ -109,7 +109,7 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
         }
         if deadline < Instant::now() {
             return Err(format!(
-                "nobody leads {RECOVERY_TIMEOUT:?} after all was well: {}",
+                "no leader {RECOVERY_TIMEOUT:?} after the faults stopped: {}",
                 describe_nodes(world)
             ));
         }
@@ -142,7 +142,7 @@ async fn agree(world: &World, leader: &RunningNode, deadline: Instant) -> Result
         let reached = timeout(remaining, theirs.wait_for(|theirs| theirs.newest >= state.newest)).await;
         let Ok(Ok(theirs)) = reached else {
             return Err(format!(
-                "{} does not get what {} has: {}",
+                "{} has not caught up with {}: {}",
                 voter.name,
                 leader.name,
                 describe_nodes(world)
@@ -162,7 +162,9 @@ fn describe_nodes(world: &World) -> String {
     let one = |up: &RunningNode| {
         let now = up.node.status().borrow().clone();
         let is = if now.role == Role::Leader { "leads" } else { "does not lead" };
-        let (quorums, log, applied) = (now.quorums, now.last_log, now.last_applied);
+        let quorums = now.quorums;
+        let log = now.last_log;
+        let applied = now.last_applied;
         format!(
             "\n  {} {is} in term {}, of {quorums:?}, log to {log:?}, applied to {applied:?}",
             up.name, now.term
@@ -172,51 +174,56 @@ fn describe_nodes(world: &World) -> String {
 }
 
 fn number(name: &str) -> Option<u64> {
-    env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is no number: {value}")))
+    env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value}")))
 }
 
 /// `DEPLOYINATOR_SEED` runs a single seed, and `DEPLOYINATOR_SEEDS` sets the number of seeds.
 #[test]
-fn what_is_acknowledged_stays_in_order_whatever_happens_to_network_disks_and_nodes() {
+fn history_is_linearizable_under_random_faults() {
     if env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
-    let (only, count) = (number("DEPLOYINATOR_SEED"), number("DEPLOYINATOR_SEEDS").unwrap_or(SEEDS));
+    let only = number("DEPLOYINATOR_SEED");
+    let count = number("DEPLOYINATOR_SEEDS").unwrap_or(SEEDS);
     let seeds = only.map_or(1..=count, |seed| seed..=seed);
-    let (mut event_counts, mut played) = (BTreeMap::<String, u64>::new(), 0);
+    let mut event_counts = BTreeMap::<String, u64>::new();
+    let mut completed = 0;
     let (ended, runs) = mpsc::sync_channel(0);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     for core in 0..cores {
-        let (ended, mut seeds) = (ended.clone(), seeds.clone().skip(core).step_by(cores));
+        let ended = ended.clone();
+        let mut seeds = seeds.clone().skip(core).step_by(cores);
         thread::spawn(move || seeds.all(|seed| ended.send((seed, run_seed(seed))).is_ok()));
     }
     drop(ended);
     for (seed, run) in runs {
         if let Err(violation) = run.end {
             panic!(
-                "{}\n\nseed {seed}: {violation}\nThis plays it again:\n  DEPLOYINATOR_SEED={seed} cargo test -p raft --lib simulated",
+                "{}\n\nseed {seed}: {violation}\nTo reproduce:\n  DEPLOYINATOR_SEED={seed} cargo test -p raft --lib simulated",
                 run.trace.join("\n")
             );
         }
-        played += 1;
+        completed += 1;
         for (what, count) in run.event_counts {
             *event_counts.entry(what).or_default() += count;
         }
     }
-    assert_eq!(played, seeds.count(), "a run has panicked");
-    println!("{played} runs met {event_counts:?}");
+    assert_eq!(completed, seeds.count(), "a run has panicked");
+    println!("{completed} runs covered {event_counts:?}");
     if only.is_none() && SEEDS <= count {
-        let all = ["appended", "left open", "refused", "read", "power losses", "kills", "partitions"];
+        let all = ["appended", "unknown outcome", "refused", "read", "power losses", "kills", "partitions"];
         let all = all.into_iter().chain(["changes of voters", "handed over", "snapshot", "pre_vote", "vote"]);
         let missing: Vec<_> = all.filter(|what| !event_counts.contains_key(*what)).collect();
-        assert!(missing.is_empty(), "never met: {missing:?}");
+        assert!(missing.is_empty(), "not covered: {missing:?}");
     }
 }
 
 #[test]
-fn a_run_is_a_function_of_its_seed() {
-    let (one, again, other) = (run_seed(1), run_seed(1), run_seed(2));
+fn same_seed_produces_same_run() {
+    let one = run_seed(1);
+    let again = run_seed(1);
+    let other = run_seed(2);
     let differs = one.calls.iter().zip(&again.calls).find(|(one, again)| one != again);
     assert_eq!(differs, None, "of {} and {}", one.calls.len(), again.calls.len());
     assert_eq!((one.trace, one.event_counts, one.end), (again.trace, again.event_counts, again.end));

@@ -101,7 +101,8 @@ impl Net {
     /// Simulates one-way delivery. Never returns if the message is dropped.
     async fn deliver(&self, link: Link) {
         let late = if self.rng.percent(3) { 50..=400 } else { 1..=8 };
-        let (delay, is_lost) = (self.rng.millis(late), self.rng.percent(*self.loss.lock().unwrap()));
+        let delay = self.rng.millis(late);
+        let is_lost = self.rng.percent(*self.loss.lock().unwrap());
         if is_lost || (self.cut.borrow_watched().contains(&link) && self.rng.percent(50)) {
             pending::<()>().await;
         }
@@ -114,7 +115,7 @@ impl Net {
 
     /// Delivers a request and its response, even if the caller has timed out.
     async fn exchange(self, from: NodeId, to: NodeId, request: PeerRequest) -> Result<PeerResponse, Status> {
-        let gone = || Status::unavailable("nobody is there");
+        let gone = || Status::unavailable("node is down");
         let (epoch, peer) = self.endpoint(&to).ok_or_else(gone)?;
         self.deliver((from.clone(), to.clone())).await;
         if !self.is_alive(&to, epoch) {
@@ -150,7 +151,9 @@ impl Transport for SimTransport {
         if !self.net.is_alive(&self.from, self.epoch) {
             pending::<()>().await;
         }
-        let (net, from, to) = (self.net.clone(), self.from.clone(), to.clone());
+        let net = self.net.clone();
+        let from = self.from.clone();
+        let to = to.clone();
         let (sender, answer) = oneshot::channel();
         drop(Runtime::spawn(async move {
             // The caller may have timed out.

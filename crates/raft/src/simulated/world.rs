@@ -100,7 +100,8 @@ impl World {
         };
         let hosts = names().into_iter().map(|name| (name, host())).collect();
         let net = Net::new(rng.clone());
-        let (hosts, record) = (Arc::new(Mutex::new(hosts)), Arc::default());
+        let hosts = Arc::new(Mutex::new(hosts));
+        let record = Arc::default();
         Self { rng, net, hosts, record, began: Instant::now() }
     }
 

@@ -81,7 +81,7 @@ async fn openrafts_own_suite_passes() {
 }
 
 #[tokio::test]
-async fn what_was_written_is_there_after_reopening() {
+async fn entries_survive_reopening() {
     let dir = filled().await;
     assert!(entries(&mut open(dir.path()).unwrap()).await.into_iter().eq((0..200).map(entry)));
 }
@@ -97,7 +97,7 @@ async fn another_node_and_another_cluster_are_refused() {
 }
 
 #[tokio::test]
-async fn a_file_in_use_is_refused_and_free_again_once_closed() {
+async fn file_is_locked_until_closed() {
     let dir = filled().await;
     let first = open(dir.path()).unwrap();
     let task = first.clone();
@@ -147,7 +147,7 @@ async fn a_directory_that_cannot_be_used_is_refused() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_gone_is_refused_where_there_was_one() {
+async fn deleted_file_is_detected() {
     let dir = filled().await;
     Store::check_exists(dir.path()).unwrap();
     fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
@@ -220,17 +220,17 @@ async fn a_late_snapshot_does_not_replace_a_newer_one() {
 
 /// Simulates a crash by copying the open file after a vote, then corrupts the changed pages one at a time.
 #[tokio::test]
-async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
+async fn damaged_last_flush_never_loses_a_vote() {
     let dir = filled().await;
     let store = open(dir.path()).unwrap();
     let path = dir.path().join(FILE_NAME);
-    let promise = |term| {
+    let save_vote = |term| {
         let vote = Vote::<Tally>::new_committed(term, node());
         store.put(KEY_VOTE, vote.clone()).unwrap();
         (vote, fs::read(&path).unwrap())
     };
-    let (_, before) = promise(4);
-    let (vote, after) = promise(5);
+    let (_, before) = save_vote(4);
+    let (vote, after) = save_vote(5);
     let mut refused = 0;
     let copy = TempDir::new().unwrap();
     for (at, page) in after.chunks(PAGE_BYTES).enumerate().skip(1) {

@@ -17,7 +17,7 @@ use crate::{
 type Raft = Types<Tally>;
 
 /// Asserts that `message` serializes to `golden`, and returns the parsed value.
-fn written<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
+fn assert_serializes<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
     assert_eq!(serde_json::to_string(message).unwrap(), golden);
     let parsed = serde_json::from_str(golden).unwrap();
     assert_eq!(serde_json::to_string(&parsed).unwrap(), golden);
@@ -25,7 +25,7 @@ fn written<W: Serialize + DeserializeOwned>(golden: &str, message: &W) -> W {
 }
 
 /// Asserts that openraft's `value` converts to `golden` and back.
-fn converted<W, T>(golden: &str, value: T)
+fn assert_converts<W, T>(golden: &str, value: T)
 where
     W: Serialize + DeserializeOwned + From<T> + Into<T>,
     T: Clone + Debug + Serialize,
@@ -33,7 +33,7 @@ where
     assert_eq!(serde_json::to_string(&value).unwrap(), golden, "openraft's own serialisation");
     // Not all of openraft's messages implement `PartialEq`.
     let expected = format!("{value:?}");
-    let received: T = written(golden, &W::from(value)).into();
+    let received: T = assert_serializes(golden, &W::from(value)).into();
     assert_eq!(format!("{received:?}"), expected);
 }
 
@@ -67,8 +67,8 @@ fn heartbeat() -> AppendEntriesRequest<Raft> {
 }
 
 fn appends(golden: &mut Golden) {
-    converted::<Append<Order>, _>(golden.take("append"), append());
-    converted::<Append<Order>, _>(golden.take("append.heartbeat"), heartbeat());
+    assert_converts::<Append<Order>, _>(golden.take("append"), append());
+    assert_converts::<Append<Order>, _>(golden.take("append.heartbeat"), heartbeat());
     for (name, answer) in [
         ("append.success", AppendEntriesResponse::<Raft>::Success),
         ("append.partial", AppendEntriesResponse::PartialSuccess(Some(log_id(8)))),
@@ -76,26 +76,26 @@ fn appends(golden: &mut Golden) {
         ("append.conflict", AppendEntriesResponse::Conflict),
         ("append.higher_vote", AppendEntriesResponse::HigherVote(candidate_vote())),
     ] {
-        converted::<AppendAnswer, _>(golden.take(name), answer);
+        assert_converts::<AppendAnswer, _>(golden.take(name), answer);
     }
 }
 
 fn votes(golden: &mut Golden) {
     let ordinary = VoteRequest::<Raft>::new(candidate_vote(), Some(log_id(9)));
     let transfer = VoteRequest { leadership_transfer: true, ..ordinary.clone() };
-    converted::<RequestVote, _>(golden.take("vote"), ordinary);
-    converted::<RequestVote, _>(golden.take("vote.transfer"), transfer);
-    written(golden.take("pre_vote"), &PreVote(VoteRequest::<Raft>::new(candidate_vote(), None).into()));
+    assert_converts::<RequestVote, _>(golden.take("vote"), ordinary);
+    assert_converts::<RequestVote, _>(golden.take("vote.transfer"), transfer);
+    assert_serializes(golden.take("pre_vote"), &PreVote(VoteRequest::<Raft>::new(candidate_vote(), None).into()));
     let granted = VoteResponse::<Raft>::new(candidate_vote(), Some(log_id(8)), true);
-    converted::<VoteAnswer, _>(golden.take("vote.granted"), granted);
+    assert_converts::<VoteAnswer, _>(golden.take("vote.granted"), granted);
     let refused = VoteResponse::<Raft>::new(leader_vote(), None, false);
-    converted::<VoteAnswer, _>(golden.take("vote.refused"), refused);
+    assert_converts::<VoteAnswer, _>(golden.take("vote.refused"), refused);
 }
 
 fn transfers(golden: &mut Golden) {
     type Answer = <TransferLeader as Message>::Answer;
     let request = TransferLeaderRequest::<Raft>::new(leader_vote(), node("b"), Some(log_id(9)));
-    converted::<TransferLeader, _>(golden.take("transfer_leader"), request);
+    assert_converts::<TransferLeader, _>(golden.take("transfer_leader"), request);
     let changed = TransferLeaderError::VoteChanged { expected: leader_vote(), actual: candidate_vote() };
     let behind = TransferLeaderError::<Raft>::LogNotFlushed { expected: Some(log_id(9)), actual: None };
     for (name, response) in [
@@ -104,7 +104,7 @@ fn transfers(golden: &mut Golden) {
         ("transfer_leader.log_not_flushed", Err(behind)),
     ] {
         let answer: Answer = response.clone().map_err(Into::into);
-        assert_eq!(written(golden.take(name), &answer).map_err(Into::into), response);
+        assert_eq!(assert_serializes(golden.take(name), &answer).map_err(Into::into), response);
     }
 }
 
@@ -116,12 +116,12 @@ fn snapshots(golden: &mut Golden) {
         state_bytes: 6,
         state_checksum: "0123456789abcdef".to_owned(),
     };
-    written(golden.take("snapshot"), &install);
-    written(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
+    assert_serializes(golden.take("snapshot"), &install);
+    assert_serializes(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
     let vote = leader_vote().into();
     let upto = Some(log_id(12).into());
-    written(golden.take("snapshot_part"), &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 });
-    written(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
+    assert_serializes(golden.take("snapshot_part"), &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 });
+    assert_serializes(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
     let deposed = PartTaken { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
-    written(golden.take("snapshot_part.deposed"), &deposed);
+    assert_serializes(golden.take("snapshot_part.deposed"), &deposed);
 }

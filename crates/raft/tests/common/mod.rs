@@ -1,7 +1,7 @@
 //! A group of nodes in one process, over real connections that a test can cut.
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each test binary uses a part")]
 
-mod wires;
+mod network;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use tonic::transport::{Server, server::TcpIncoming};
 
-pub use wires::Wires;
+pub use network::Network;
 
 /// The timeout for conditions, long enough for a busy machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ pub struct Host {
 
 pub struct Group {
     pub cluster: ClusterId,
-    pub wires: Wires,
+    pub network: Network,
     pub timers: Timers,
     pub compaction: Compaction,
     pub hosts: BTreeMap<NodeId, Host>,
@@ -100,7 +100,7 @@ impl Group {
         };
         Self {
             cluster: "blue".parse().unwrap(),
-            wires: Wires::default(),
+            network: Network::default(),
             timers,
             compaction: Compaction::default(),
             hosts: BTreeMap::new(),
@@ -135,7 +135,7 @@ impl Group {
         let mut options = Options::new(id(name), self.cluster.clone(), self.dir(name));
         options.timers = self.timers.clone();
         options.compaction = self.compaction.clone();
-        options.dial = self.wires.dial(id(name));
+        options.dial = self.network.dial(id(name));
         options
     }
 
@@ -154,14 +154,14 @@ impl Group {
         let server = tokio::spawn(async move {
             Server::builder().add_service(service).serve_with_incoming(incoming).await.unwrap();
         });
-        self.wires.register(&name, address);
+        self.network.register(&name, address);
         self.hosts.insert(name, Host { node, address, server });
     }
 
     /// Stops a node without notifying its peers, as a crash would.
     pub async fn kill(&mut self, name: &NodeId) {
         let host = self.hosts.remove(name).unwrap();
-        self.wires.remove(name);
+        self.network.remove(name);
         host.server.abort();
         host.node.halt().await;
     }
@@ -174,7 +174,7 @@ impl Group {
             ticks.tick().await;
             for (name, host) in &self.hosts {
                 let leads = host.node.status().borrow().role == Role::Leader;
-                if leads && !self.wires.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
+                if leads && !self.network.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
                     return name.clone();
                 }
             }

@@ -22,7 +22,7 @@ impl Tree {
 }
 
 #[test]
-fn the_mount_is_found_beside_those_of_version_1() {
+fn v2_mount_is_found_among_v1_mounts() {
     let mounts = "25 1 0:22 / /proc rw - proc proc rw\n\
                   30 25 0:26 / /sys/fs/cgroup/memory rw shared:5 - cgroup cgroup rw,memory\n\
                   31 25 0:27 / /sys/fs/cgroup/unified rw shared:6 - cgroup2 cgroup2 rw\n";
@@ -31,7 +31,7 @@ fn the_mount_is_found_beside_those_of_version_1() {
 }
 
 #[test]
-fn the_cgroup_above_the_agents_is_divided() {
+fn controllers_are_enabled_in_parent_cgroup() {
     let tree = Tree::new(&[
         ("", "cpuset cpu io memory pids"),
         ("system.slice/deployinatord.service", "cpu memory pids"),
@@ -45,7 +45,7 @@ fn the_cgroup_above_the_agents_is_divided() {
 }
 
 #[test]
-fn a_process_outside_the_units_finds_the_cgroup_of_the_services() {
+fn services_cgroup_is_found_from_other_units() {
     let agent = format!("{SERVICES_UNIT}/{SUBGROUP}");
     let tree = Tree::new(&[("", "cpu memory pids"), (SERVICES_UNIT, "memory pids"), (&agent, "")]);
     assert!(tree.find("/system.slice/amazon-init.service").is_err());
@@ -56,7 +56,7 @@ fn a_process_outside_the_units_finds_the_cgroup_of_the_services() {
 }
 
 #[test]
-fn what_was_not_handed_over_is_left_alone() {
+fn undelegated_cgroup_is_rejected() {
     let tree = Tree::new(&[("", "cpu memory pids"), ("system.slice/deployinatord.service", "cpu")]);
     for own in ["/system.slice/deployinatord.service", "/"] {
         let error = tree.find(own).unwrap_err();
@@ -66,14 +66,14 @@ fn what_was_not_handed_over_is_left_alone() {
 }
 
 #[test]
-fn a_tree_without_controllers_is_of_no_use() {
+fn tree_without_controllers_is_rejected() {
     let tree = Tree::new(&[("", ""), ("agent", "")]);
     let error = tree.find("/agent").unwrap_err();
     assert_eq!(error, CgroupError::Bare { mount: tree.0.path().to_owned() });
 }
 
 #[test]
-fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
+fn unenforceable_limits_are_dropped_with_warning() {
     let limits = Limits {
         open_files: Some(300),
         memory_bytes: Some(1 << 30),
@@ -96,7 +96,7 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
 }
 
 #[test]
-fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
+fn process_limit_leaves_room_for_keeper_to_spawn() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     group.create(&Limits::default()).unwrap();
@@ -110,11 +110,11 @@ fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
     assert!(room >= 2, "the keeper enters it, and its child is one more: {room}");
     empty();
     group.limit(&limits).unwrap();
-    assert_eq!(fs::read_to_string(&file).unwrap(), "1", "of its own the program has what it was given");
+    assert_eq!(fs::read_to_string(&file).unwrap(), "1", "the exact limit applies after the spawn");
 }
 
 #[test]
-fn a_group_is_removed_with_all_that_was_made_below_it() {
+fn remove_deletes_nested_cgroups() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     group.create(&Limits::default()).unwrap();
@@ -126,13 +126,13 @@ fn a_group_is_removed_with_all_that_was_made_below_it() {
 }
 
 #[test]
-fn a_group_is_given_what_was_asked_and_freed_of_what_was_not() {
+fn limits_are_written_and_unset_ones_reset() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     let other = Group::new(dir.path(), Path::new("/state/web"), Writer::Migration);
     let limits = Limits { memory_bytes: Some(7), processes: Some(3), ..Limits::default() };
     let missing = group.create(&limits).unwrap_err().to_string();
-    assert!(missing.contains("memory.max: No such file"), "no limit is passed over: {missing}");
+    assert!(missing.contains("memory.max: No such file"), "limits must not be skipped: {missing}");
     other.create(&Limits::default()).unwrap();
     let mut made: Vec<PathBuf> =
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();

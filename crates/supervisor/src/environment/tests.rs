@@ -33,14 +33,14 @@ fn values_are_read_as_systemd_documents_them() {
 }
 
 #[test]
-fn comments_and_empty_lines_are_skipped_and_the_order_is_kept() {
+fn comments_are_skipped_and_order_is_kept() {
     let pairs = read_text("# A=1\n\n ; B=2\nC=3\n\n\t#\nC=4\nD=5");
     let pairs: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
     assert_eq!(pairs, ["C=3", "C=4", "D=5"]);
 }
 
 #[test]
-fn what_means_nothing_is_named_by_its_line_and_never_shown() {
+fn errors_name_the_line_but_not_the_value() {
     for (text, line, problem) in [
         ("A=1\n\nsecret\nB=2", 3, "has no `=`"),
         ("export A=secret", 1, "preceded by `export`"),
@@ -60,14 +60,14 @@ fn what_means_nothing_is_named_by_its_line_and_never_shown() {
 }
 
 #[test]
-fn a_trailing_comment_is_found_only_where_it_becomes_part_of_a_value() {
+fn trailing_comments_are_found_in_unquoted_values() {
     let text = "# A=b # c\nB=1 # c\nC=#fff\nD='a # b\nsecret= # c'\nE= # c\nF=a \\# b\n";
     assert_eq!(trailing_comments(text), [(2, "B".to_owned()), (6, "E".to_owned())]);
     assert_eq!(trailing_comments("A=\"x\"  # note"), []);
 }
 
 #[test]
-fn a_later_file_wins_and_only_an_optional_one_may_be_missing() {
+fn later_files_override_and_optional_may_be_missing() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, optional| EnvironmentFile { path: dir.path().join(name), optional };
     fs::write(dir.path().join("one"), "A=1\nB=1\n").unwrap();
@@ -91,7 +91,7 @@ fn a_later_file_wins_and_only_an_optional_one_may_be_missing() {
 }
 
 #[test]
-fn fuzzed_files_give_valid_variables_or_an_error_without_their_values() {
+fn fuzzed_files_parse_or_fail_without_leaking() {
     let seed = b"# a\nA=secret1 \\\n more\r\nB='secret2\nb'\n; c\nC=\"secret3 \\\" \\$ \xc3\xbc\"\n";
     ports::fuzz::Fuzzer::run(5000, |fuzzer| {
         let Ok(text) = model::text::decode(&fuzzer.mutate(seed)) else { return };

@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_that_systemd_calls_successful_may_be_running_or_killed() {
+    fn systemd_success_may_mean_running_or_killed() {
         let exit = |result: &str, code: u8, status: u8| {
             let text = format!("Result={result}\nExecMainCode={code}\nExecMainStatus={status}");
             exit_of(&Properties::parse(&text), Duration::ZERO)
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_has_the_end_of_the_output_in_whole_characters() {
+    fn failure_output_is_truncated_at_char_boundary() {
         let finished = Finished { exit: Exit::Code(1), output: "€".repeat(TAIL_BYTES) + "end" };
         let output = finished.failure("bin/apply").output;
         assert!(output.len() <= TAIL_BYTES && output.ends_with("€end"));

@@ -168,11 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn without_its_record_the_guard_goes_back_and_does_not_reboot() {
+    fn unwritable_record_reverts_without_reboot() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = &temporary.path().join("missing");
         let mut trial = trial(Stage::Activating);
-        (trial.progress.activated, trial.progress.drained) = (true, true);
+        trial.progress.activated = true;
+        trial.progress.drained = true;
         let mut record = Record { dir, guard: Guard::new(trial), is_saved: true };
         for (seconds, result, action) in [
             (0, Some(ActionResult::NeedsReboot), Some(Action::Activate("old".into()))),
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn records_go_through_the_spare_if_no_file_can_be_created() {
+    fn spare_file_is_used_when_creation_fails() {
         let dir = tempfile::tempdir().unwrap();
         files::create_record(dir.path(), &trial(Stage::Created)).unwrap();
         fs::create_dir(dir.path().join(format!(".tmp-{}-trial.json.new", std::process::id()))).unwrap();
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guard_removes_itself_after_the_end_but_not_for_an_unknown_record() {
+    fn guard_removes_itself_unless_record_is_newer() {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("guard");
         let ended = trial(Stage::Ended(Outcome::Kept));

@@ -250,7 +250,7 @@ mod tests {
     use rustix::io::Errno;
 
     #[test]
-    fn what_the_host_lacks_is_no_fault_of_the_program() {
+    fn resource_exhaustion_excludes_program_errors() {
         for errno in [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG] {
             assert!(is_resource_exhausted(&errno.into()), "{errno}");
         }

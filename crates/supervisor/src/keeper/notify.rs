@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readiness_and_status_are_read_and_all_else_is_not() {
+    fn parses_only_readiness_and_status() {
         let notification =
             parse(b"READY=1\nSTATUS=warm \x07 \nMAINPID=1\nWATCHDOG=1\nFDSTORE=1\n\xff=\nREADY=0\nREADY");
         assert_eq!(notification, NotifyMessage { ready: Some(true), status: Some("warm".to_owned()) });
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_cut_in_whole_characters() {
+    fn status_is_truncated_at_char_boundary() {
         let long = format!("STATUS=a{}", "é".repeat(STATUS_LIMIT_BYTES));
         let status = parse(long.as_bytes()).status.unwrap();
         assert_eq!(status.len(), STATUS_LIMIT_BYTES - 1);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn every_start_has_a_name_of_its_own_that_fits() {
+    fn socket_names_are_unique_and_short_enough() {
         let long = format!("/state/services/{}", "w".repeat(300));
         let of = |dir: &str| name(Path::new(dir), &random_id().unwrap());
         let all: std::collections::BTreeSet<String> = ["/a/web", "/a/web", "/b/web", &long].map(of).into();
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_gets_a_path_only_where_it_may_go() {
+    fn socket_path_requires_accessible_folder() {
         let root = tempfile::tempdir().unwrap();
         let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
         let dir = root.path().join("services/web");
@@ -276,7 +276,7 @@ mod tests {
         fs::create_dir_all(&namesake).unwrap();
         mode(&root.path().join("services"), 0o711);
         mode(&namesake, 0o700);
-        assert_eq!(path(&dir, Some(&other), "drawn"), Some(expected.clone()), "that of a service");
+        assert_eq!(path(&dir, Some(&other), "drawn"), Some(expected.clone()), "a service folder of the same name is ignored");
         fs::remove_dir(&namesake).unwrap();
         mode(root.path(), 0o700);
         assert_eq!(path(&dir, Some(&other), "drawn"), None);

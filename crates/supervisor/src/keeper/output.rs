@@ -260,25 +260,25 @@ mod tests {
     }
 
     #[test]
-    fn who_writes_nothing_more_is_quiet_soon() {
+    fn polling_stops_for_idle_writer() {
         assert_eq!(intervals(0, MIB, 5), [Some(4), Some(8), Some(16), None, None]);
     }
 
     #[test]
-    fn who_writes_little_is_looked_at_ever_more_rarely() {
+    fn polling_backs_off_for_slow_writer() {
         let some = [4, 8, 16, 32, 64, 128, 250, 250].map(Some);
         assert_eq!(intervals(1, MIB, 8), some);
     }
 
     #[test]
-    fn who_writes_fast_is_looked_at_before_it_has_filled_its_room() {
+    fn fast_writer_is_polled_before_reaching_limit() {
         // A gigabyte a second fills a quarter of 16 MiB in 4 ms.
         assert_eq!(intervals(MIB, 16 * MIB, 5), [Some(4); 5]);
         assert_eq!(intervals(100 * MIB, MIB, 3), [Some(2); 3]);
     }
 
     #[test]
-    fn what_had_to_be_cut_is_looked_at_sooner() {
+    fn trimming_shortens_poll_interval() {
         let now = Instant::now();
         let mut growth = Growth { bytes: MIB, polled_at: now, interval: MAX_POLL_INTERVAL };
         let later = |ms| now + Duration::from_millis(ms);

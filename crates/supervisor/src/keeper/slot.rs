@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_to_a_limit_and_begin_anew_after_a_steady_run() {
+    fn backoff_doubles_to_limit_and_resets() {
         let mut slot = ProcessSlot::new();
         let mut pauses = Vec::new();
         for _ in 0..9 {

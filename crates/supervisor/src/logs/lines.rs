@@ -89,13 +89,13 @@ mod tests {
     }
 
     #[test]
-    fn whole_lines_are_taken_and_a_beginning_is_left() {
+    fn trailing_partial_line_is_not_consumed() {
         assert_eq!(split_all(b"", 0), (vec![], 0, 0));
         assert_eq!(split_all(b"a\n\nbc", 0), (vec![plain("a"), plain("")], 3, 0));
     }
 
     #[test]
-    fn a_long_line_is_cut_once_and_its_rest_passed_over() {
+    fn long_line_is_truncated_once() {
         let long = "x".repeat(LINE_LIMIT_BYTES);
         let text = format!("{long}\n{long}y\nz\n");
         let cut = (long.clone(), true, false);
@@ -109,22 +109,22 @@ mod tests {
     }
 
     #[test]
-    fn a_line_goes_on_where_it_was_shown_up_to() {
+    fn partial_line_resumes_as_continuation() {
         assert_eq!(split_all(b" end\nz\n", 7), (vec![(" end".to_owned(), false, true), plain("z")], 7, 0));
-        assert_eq!(split_all(b"\nz\n", 7), (vec![plain("z")], 3, 0), "nothing but its end is left");
+        assert_eq!(split_all(b"\nz\n", 7), (vec![plain("z")], 3, 0), "only the newline remains");
     }
 
     #[test]
-    fn a_cut_leaves_no_piece_of_a_character() {
+    fn truncation_respects_char_boundaries() {
         let text = format!("{}ü\n", "x".repeat(LINE_LIMIT_BYTES - 1));
         let (lines, done, _) = split_all(text.as_bytes(), 0);
         assert_eq!(lines, [("x".repeat(LINE_LIMIT_BYTES - 1), true, false)]);
         assert_eq!(done, text.len());
-        assert_eq!(trim_partial_char(b"a\xff"), b"a\xff", "what never was a character stays");
+        assert_eq!(trim_partial_char(b"a\xff"), b"a\xff", "invalid bytes are kept");
     }
 
     #[test]
-    fn where_a_line_stands_is_read_from_what_is_before() {
+    fn line_offset_counts_from_last_newline() {
         assert_eq!(line_offset(b""), 0);
         assert_eq!(line_offset(b"a\n"), 0);
         assert_eq!(line_offset(b"a\nbc"), 2);

@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_kept_behind_the_end_and_given_up_again() {
+    fn space_is_preallocated_and_released() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::write(&path, "one\n").unwrap();

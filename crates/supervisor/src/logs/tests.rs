@@ -48,7 +48,7 @@ fn only_the_newest_files_are_kept() {
 }
 
 /// Keeps writing through one descriptor while the log is trimmed, as a service does.
-fn bounded_under_a_writer(dir: &Path) {
+fn assert_bounded_while_writing(dir: &Path) {
     const LIMIT_BYTES: u64 = 1 << 20;
     let logs = Logs::open(dir).unwrap();
     let mut file = logs.create(Writer::Service, fence(1), 1, &release("a"), None).unwrap();
@@ -56,9 +56,9 @@ fn bounded_under_a_writer(dir: &Path) {
     for line in 0..40_000 {
         file.write_all(format!("line {line:0100}\n").as_bytes()).unwrap();
         if line % 1000 == 999 {
-            let there = logs.trim(LIMIT_BYTES).unwrap();
+            let kept = logs.trim(LIMIT_BYTES).unwrap();
             let blocks = file.metadata().unwrap().blocks() * 512;
-            assert!(blocks <= there + 2 * 4096, "{blocks} bytes on the disk for {there}");
+            assert!(blocks <= kept + 2 * 4096, "{blocks} bytes on the disk for {kept}");
             longest = longest.max(blocks);
         }
     }
@@ -73,13 +73,13 @@ fn bounded_under_a_writer(dir: &Path) {
 }
 
 #[test]
-fn a_file_is_bounded_under_its_writer() {
+fn log_is_bounded_while_written() {
     let dir = tempfile::tempdir().unwrap();
-    bounded_under_a_writer(dir.path());
+    assert_bounded_while_writing(dir.path());
 }
 
 #[test]
-fn a_file_in_memory_is_bounded_too() {
+fn log_is_bounded_on_tmpfs() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-    bounded_under_a_writer(dir.path());
+    assert_bounded_while_writing(dir.path());
 }

@@ -20,7 +20,7 @@ fn run(release: &str, revision: u64) -> Run {
 }
 
 #[test]
-fn what_was_saved_is_read_again() {
+fn record_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let file = RecordFile::new(dir.path());
     assert_eq!(file.load().unwrap(), None);
@@ -44,7 +44,7 @@ fn what_was_saved_is_read_again() {
 }
 
 #[test]
-fn every_cut_and_every_flipped_byte_is_refused() {
+fn truncated_or_corrupt_record_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let file = RecordFile::new(dir.path());
     let mut record = Record::new("boot".to_owned());
@@ -65,7 +65,7 @@ fn every_cut_and_every_flipped_byte_is_refused() {
 }
 
 #[test]
-fn the_format_of_version_1_is_read_for_ever() {
+fn version_1_stays_readable() {
     let body = r#"{"boot":"b","change":7,"attempts":2,"fence":{"incarnation":1,"revision":5},"migration_fence":null,"service":{"run":{"launch":{"fence":{"incarnation":1,"revision":5},"release":"a","program":"/a/bin/serve","environment":{},"working_directory":"/"},"stage":{"running":{"pid":3,"session":2,"started":1}}},"keep":true,"restarts":1},"migrations":[]}"#;
     let record = parse(format!("{MAGIC} 1 ff6409fd71f756a3\n{body}\n").as_bytes()).unwrap();
     assert_eq!(record.change, 7);
@@ -78,7 +78,7 @@ fn the_format_of_version_1_is_read_for_ever() {
 }
 
 #[test]
-fn a_record_is_of_the_oldest_version_that_says_all_of_it() {
+fn record_uses_oldest_sufficient_version() {
     let dir = tempfile::tempdir().unwrap();
     let file = RecordFile::new(dir.path());
     let mut record = Record::new("boot".to_owned());
@@ -88,14 +88,14 @@ fn a_record_is_of_the_oldest_version_that_says_all_of_it() {
         assert_eq!(file.load().unwrap().as_ref(), Some(&record));
         fs::read_to_string(file.path()).unwrap().split(' ').nth(1).map(str::to_owned)
     };
-    assert_eq!(written(run("a", 1)).as_deref(), Some("1"), "an older supervisor may go on from it");
+    assert_eq!(written(run("a", 1)).as_deref(), Some("1"), "an older supervisor can load it");
     let mut limited = run("b", 2);
     limited.launch.manner.limits.open_files = Some(64);
     assert_eq!(written(limited).as_deref(), Some("2"), "an older supervisor would run it without its limits");
 }
 
 #[test]
-fn migrations_are_remembered_once_a_release_and_not_for_ever() {
+fn migrations_are_deduplicated_and_bounded() {
     let mut record = Record::new("boot".to_owned());
     for revision in 0..100 {
         record.push_migration(run(&format!("r{}", revision % 50), revision));

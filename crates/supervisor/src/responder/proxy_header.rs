@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_request_is_kept_wherever_the_packets_end() {
+    async fn request_survives_any_packet_split() {
         const REQUEST: &[u8] = b"PROPFIND / HTTP/1.0\r\n\r\n";
         let headers = [
             Vec::new(),

@@ -40,7 +40,7 @@ fn permanent_fault_message(refused: &SupervisorError) -> String {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output_by_name() {
+async fn other_user_has_one_group_and_can_reopen_stderr() {
     if !is_root() {
         return;
     }
@@ -50,7 +50,7 @@ async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output
     let mut launch = world.launch(5, "a", &serve);
     launch.manner.account = Some(other_account());
     world.client.start(&launch).await.unwrap();
-    let ended = world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
+    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(ended.process, Process::Exited { exit: Exit::Code(3), .. }), "{ended:?}");
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
     assert_eq!(message, format!("{OTHER_UID}\n{0}\n{0}\nagain\n", OTHER_UID + 1));
@@ -58,7 +58,7 @@ async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_service_of_another_user_is_stopped_and_adopted_like_any_other() {
+async fn other_users_service_is_adopted_and_stopped() {
     if !is_root() {
         return;
     }
@@ -74,7 +74,7 @@ async fn a_service_of_another_user_is_stopped_and_adopted_like_any_other() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault() {
+async fn inaccessible_directory_is_a_host_fault() {
     if !is_root() {
         return;
     }
@@ -88,22 +88,23 @@ async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault()
         format!("user stranger ({OTHER_UID}:{}) may not enter {}", OTHER_UID + 1, world.root().display());
     assert!(message.contains(&wanted) && message.contains("mode 700"), "{message}");
     // With a held socket, the keeper spawns a shell first, and that spawn would succeed.
-    (launch.working_directory, launch.manner.socket) = ("/".into(), Some(([127, 0, 0, 1], 0).into()));
+    launch.working_directory = "/".into();
+    launch.manner.socket = Some(([127, 0, 0, 1], 0).into());
     assert_eq!(permanent_fault_message(&world.client.start(&launch).await.unwrap_err()), message);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn only_root_runs_a_service_as_somebody_else() {
+async fn switching_user_requires_root() {
     let world = World::new();
     let mut options = options(&world.dir());
     if rustix::process::geteuid().is_root() {
         // Run the keeper as a non-root user that can still access this binary and the test's files.
         let user = format!("--reuid={}", OTHER_UID - 1);
-        let words =
+        let args =
             ["setpriv", &user, "--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"];
-        options.keeper_command.splice(0..0, words.map(OsString::from));
+        options.keeper_command.splice(0..0, args.map(OsString::from));
     }
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.manner.account = Some(other_account());
@@ -117,7 +118,7 @@ fn with_files(world: &World, launch: &mut Launch, files: &[(&str, bool)]) {
 }
 
 #[tokio::test]
-async fn environment_files_are_read_at_each_start_and_one_that_is_missing_or_wrong_is_named() {
+async fn environment_files_are_validated_at_each_start() {
     let world = World::new();
     let serve = world.script("serve", "echo \"$ONE $TWO $SAID\"; exit 1");
     let mut launch = world.launch(5, "a", &serve);
@@ -130,7 +131,7 @@ async fn environment_files_are_read_at_each_start_and_one_that_is_missing_or_wro
     assert!(message.contains("one.env, line 2: "), "{message}");
     fs::write(world.root().join("one.env"), "ONE=1\nSAID='by a file'\n").unwrap();
     world.client.start(&launch).await.unwrap();
-    world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
+    world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     fs::write(world.root().join("two.env"), "ONE=2\nTWO=2\n").unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     world.process("a restart", |process| matches!(process, Process::Exited { restarts: 1.., .. })).await;
@@ -138,11 +139,11 @@ async fn environment_files_are_read_at_each_start_and_one_that_is_missing_or_wro
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
     assert!(message.starts_with("1  by a file\n2 2 by a file\n"), "{message}");
     let record = fs::read_to_string(world.dir().join("record")).unwrap();
-    assert!(!record.contains("by a file"), "what stands in a file is read from there, and kept nowhere else");
+    assert!(!record.contains("by a file"), "values from files must not be recorded");
 }
 
 #[tokio::test]
-async fn a_working_directory_that_is_not_there_is_not_the_releases_fault() {
+async fn missing_working_directory_is_a_host_fault() {
     let world = World::new();
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.working_directory = world.root().join("nowhere");

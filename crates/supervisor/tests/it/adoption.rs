@@ -29,7 +29,7 @@ pub(crate) fn run_agent(root: &Path) {
 }
 
 #[tokio::test]
-async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
+async fn service_survives_kill_of_agent_process_group() {
     let world = World::new();
     world.script("serve", SLEEP_SCRIPT);
     let mut agent = Command::new(std::env::current_exe().unwrap())
@@ -54,7 +54,7 @@ async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
 }
 
 #[tokio::test]
-async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
+async fn next_keeper_adopts_service_after_sigkill() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
     assert!(is_alive(pid(&first)));
     let adopted = world.client.observe().await.unwrap();
     assert_eq!(adopted.process, first.process);
-    assert!(adopted.change > first.change, "a wait for the next change must not sleep over a new keeper");
+    assert!(adopted.change > first.change, "a new keeper counts as a change");
     // The fence outlived the keeper.
     let refused = world.client.start(&world.launch(4, "a", &serve)).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
@@ -73,7 +73,7 @@ async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn what_ends_while_there_is_no_keeper_ended_in_an_unknown_way_and_is_restarted_if_kept_running() {
+async fn exit_without_keeper_is_unknown_and_restartable() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     for (revision, keep) in [(5, false), (6, true)] {
@@ -94,7 +94,7 @@ async fn what_ends_while_there_is_no_keeper_ended_in_an_unknown_way_and_is_resta
 }
 
 #[tokio::test]
-async fn a_wait_for_a_change_goes_on_over_the_death_of_the_keeper() {
+async fn wait_for_change_survives_keeper_death() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -117,7 +117,7 @@ async fn sigterm_ends_the_keeper_and_not_the_service() {
 }
 
 #[tokio::test]
-async fn an_adopted_service_is_stopped_with_all_that_it_started() {
+async fn stopping_adopted_service_kills_descendants() {
     let world = World::new();
     let serve = world
         .script("serve", "trap '' TERM\nsetsid sleep 1000 &\nsleep 1000 &\nwhile :; do sleep 1000; done");
@@ -145,7 +145,7 @@ async fn shutting_down_leaves_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_keeper_with_nothing_to_do_makes_room_and_a_busy_one_does_not() {
+async fn only_idle_keeper_can_be_retired() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();

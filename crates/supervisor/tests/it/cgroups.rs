@@ -52,7 +52,7 @@ fn cgroup(pid: u32) -> String {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_was() {
+async fn service_starts_in_own_cgroup_without_keeper() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
     world.client.observe().await.unwrap();
@@ -65,7 +65,7 @@ async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_
     let name = group.file_name().unwrap().to_str().unwrap();
     assert!(name.starts_with("web-") && name.ends_with("-serve"), "{name}");
     assert!(cgroup(pid(&now)).ends_with(name));
-    assert!(world.file("born").await.contains(name), "from its first instruction");
+    assert!(world.file("born").await.contains(name), "must apply from the start");
     assert_eq!(cgroup(world.keeper()), home);
     world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(parent.groups(), [] as [PathBuf; 0], "it is removed with its service");
@@ -73,7 +73,7 @@ async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
+async fn stop_kills_orphans_from_earlier_keeper() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
     // After the keeper dies, only the cgroup can identify an orphan in its own session.
@@ -91,7 +91,7 @@ async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_limit_that_the_cgroup_cannot_keep_is_said_before_anything_runs() {
+async fn unenforceable_limit_fails_before_start() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));

@@ -17,7 +17,7 @@ use crate::world::{self, GRACE, World, fence, kill, pid};
 trait Fixture {
     type Supervisor: Supervisor;
     fn supervisor(&self) -> &Self::Supervisor;
-    /// A program that runs until it is told to stop.
+    /// A program that runs until it is stopped.
     fn runs(&self) -> PathBuf;
     /// A program that writes "bye" and exits with 7.
     fn exits(&self) -> PathBuf;
@@ -85,16 +85,16 @@ macro_rules! contract {
 }
 
 contract! {
-    a_start_runs_and_is_started_once
-    an_older_fence_is_refused_and_an_equal_one_is_not
+    start_is_idempotent
+    only_older_fences_are_rejected
     another_start_is_refused_while_one_runs
-    an_exit_is_seen_and_not_restarted_unless_asked
-    what_is_kept_running_is_started_again
-    a_stop_is_done_once_and_is_not_an_exit
-    what_cannot_be_started_is_said_at_once
+    exited_service_restarts_only_on_request
+    keep_running_restarts_after_crash
+    stop_is_idempotent_and_not_an_exit
+    exec_failure_is_reported_immediately
     a_migration_runs_once_under_a_grant
-    a_migration_that_runs_is_stopped
-    a_tail_is_cut_at_a_line
+    running_migration_can_be_stopped
+    tail_starts_at_line_boundary
 }
 
 /// Waits for a matching observation, using only change notifications.
@@ -107,7 +107,7 @@ async fn until<B: Fixture>(fixture: &B, what: &str, wanted: impl Fn(&Observation
     now
 }
 
-async fn a_start_runs_and_is_started_once<B: Fixture>(fixture: &B) {
+async fn start_is_idempotent<B: Fixture>(fixture: &B) {
     let before = fixture.supervisor().observe().await.unwrap();
     assert_eq!((before.process, before.migration, before.fence), (Process::Stopped, None, None));
     let launch = fixture.launch(5, "a", fixture.runs());
@@ -123,7 +123,7 @@ async fn a_start_runs_and_is_started_once<B: Fixture>(fixture: &B) {
     assert_eq!(fixture.supervisor().start(&launch).await.unwrap().process, wanted);
 }
 
-async fn an_older_fence_is_refused_and_an_equal_one_is_not<B: Fixture>(fixture: &B) {
+async fn only_older_fences_are_rejected<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     let stale = |done: Result<Observation, SupervisorError>| {
@@ -160,7 +160,7 @@ async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
     assert_eq!(now.fence, Some(fence(5)), "a refused start leaves no trace");
 }
 
-async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Fixture>(fixture: &B) {
+async fn exited_service_restarts_only_on_request<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
     let ended = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
@@ -182,7 +182,7 @@ async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Fixture>(fixture: &B)
     assert!(matches!(again.process, Process::Running { restarts: 0, .. }), "{again:?}");
 }
 
-async fn what_is_kept_running_is_started_again<B: Fixture>(fixture: &B) {
+async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
@@ -197,7 +197,7 @@ async fn what_is_kept_running_is_started_again<B: Fixture>(fixture: &B) {
     assert!(matches!(ended.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }), "{ended:?}");
 }
 
-async fn a_stop_is_done_once_and_is_not_an_exit<B: Fixture>(fixture: &B) {
+async fn stop_is_idempotent_and_not_an_exit<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     assert_eq!(supervisor.stop(fence(4), GRACE).await.unwrap().process, Process::Stopped);
     let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
@@ -215,7 +215,7 @@ async fn a_stop_is_done_once_and_is_not_an_exit<B: Fixture>(fixture: &B) {
     assert_eq!(supervisor.keep_running(fence(7), true).await.unwrap().process, Process::Stopped);
 }
 
-async fn what_cannot_be_started_is_said_at_once<B: Fixture>(fixture: &B) {
+async fn exec_failure_is_reported_immediately<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     let launch = fixture.launch(5, "a", "/nowhere/missing".into());
     let refused = supervisor.start(&launch).await.unwrap_err();
@@ -258,7 +258,7 @@ async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
     .await;
 }
 
-async fn a_migration_that_runs_is_stopped<B: Fixture>(fixture: &B) {
+async fn running_migration_can_be_stopped<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     let service = supervisor.start(&fixture.launch(4, "a", fixture.runs())).await.unwrap();
     let launch = fixture.launch(5, "b", fixture.runs());
@@ -270,11 +270,11 @@ async fn a_migration_that_runs_is_stopped<B: Fixture>(fixture: &B) {
     let stopped = supervisor.stop_migration(fence(6), GRACE).await.unwrap();
     let (_, run) = stopped.migration.clone().unwrap();
     assert_eq!(run, MigrationRun::Ended { fence: fence(5), exit: Exit::Signal(15) });
-    assert_eq!(stopped.process, service.process, "the service serves on");
+    assert_eq!(stopped.process, service.process, "the service is unaffected");
     assert_eq!(supervisor.stop_migration(fence(6), GRACE).await.unwrap(), stopped);
 }
 
-async fn a_tail_is_cut_at_a_line<B: Fixture>(fixture: &B) {
+async fn tail_starts_at_line_boundary<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     for _ in 0..3 {
         supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
@@ -289,7 +289,7 @@ async fn a_tail_is_cut_at_a_line<B: Fixture>(fixture: &B) {
 }
 
 #[tokio::test]
-async fn the_fake_fails_and_loses_answers_as_it_is_told() {
+async fn fake_injects_failures_and_lost_responses() {
     let fake = FakeSupervisor::new();
     let launch = world::launch("/".as_ref(), 5, "a", "/runs".as_ref());
     let transient = |done: Result<Observation, SupervisorError>| {

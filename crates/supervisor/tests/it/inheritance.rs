@@ -41,12 +41,12 @@ fn check(pid: u32) {
     if rustix::process::geteuid().is_root() {
         assert_eq!(nice(pid), "0");
     } else {
-        world::skipped("only root takes back a nice value");
+        world::skipped("only root can lower a nice value");
     }
 }
 
 #[tokio::test]
-async fn a_service_starts_clean_whoever_started_the_agent() {
+async fn service_does_not_inherit_process_settings() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     let mut options = world::options(&world.dir());

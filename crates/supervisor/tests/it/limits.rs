@@ -17,7 +17,7 @@ fn limit(pid: u32, name: &str) -> (String, String) {
 const NAMES: [&str; 3] = ["Max open files", "Max core file size", "Max processes"];
 
 #[tokio::test]
-async fn a_service_has_its_limits_and_the_keeper_keeps_its_own() {
+async fn limits_apply_to_service_but_not_keeper() {
     let world = World::new();
     world.client.observe().await.unwrap();
     let before = NAMES.map(|name| limit(world.keeper(), name));
@@ -26,17 +26,17 @@ async fn a_service_has_its_limits_and_the_keeper_keeps_its_own() {
     launch.manner.limits =
         Limits { open_files: Some(300), core_bytes: Some(0), processes: Some(5000), ..Limits::default() };
     let now = world.client.start(&launch).await.unwrap();
-    assert_eq!(world.file("born").await, "300\n", "from its first instruction");
+    assert_eq!(world.file("born").await, "300\n", "must apply from the start");
     let wanted = ["300", "0", "5000"].map(|value| (value.to_owned(), value.to_owned()));
     assert_eq!(NAMES.map(|name| limit(pid(&now), name)), wanted);
     assert_eq!(NAMES.map(|name| limit(world.keeper(), name)), before);
     world.client.stop(fence(5), GRACE).await.unwrap();
     let next = world.client.start(&world.launch(6, "a", &serve)).await.unwrap();
-    assert_eq!(NAMES.map(|name| limit(pid(&next), name)), before, "the next one is not held to them");
+    assert_eq!(NAMES.map(|name| limit(pid(&next), name)), before, "the next start has no limits");
 }
 
 #[tokio::test]
-async fn a_program_that_does_not_run_leaves_the_keeper_its_limits() {
+async fn failed_start_leaves_keeper_limits_unchanged() {
     let world = World::new();
     world.client.observe().await.unwrap();
     let before = NAMES.map(|name| limit(world.keeper(), name));

@@ -34,16 +34,16 @@ async fn a_hundred_megabytes_are_cut_to_the_limit() {
 }
 
 #[tokio::test]
-async fn a_writer_that_never_stops_is_bounded_while_it_writes_and_after_its_keeper_died() {
+async fn trimming_continues_after_keeper_restart() {
     let world = World::new();
     let serve = world.script("serve", "i=0\nwhile :; do i=$((i + 1)); printf '%8d %01000d\\n' $i 0; done");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let shrinks = async || {
-        let mut most = 0;
+        let mut peak = 0;
         until("the log to shrink", || {
             let bytes = logged_bytes(&world);
-            most = most.max(bytes);
-            (bytes < most).then_some(())
+            peak = peak.max(bytes);
+            (bytes < peak).then_some(())
         })
         .await;
     };

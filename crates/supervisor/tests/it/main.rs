@@ -6,8 +6,6 @@ mod accounts;
 mod adoption;
 mod cgroups;
 mod contract;
-mod door;
-mod held;
 mod inheritance;
 mod limits;
 mod logs;
@@ -18,6 +16,8 @@ mod readiness;
 mod replaced;
 mod responder;
 mod service;
+mod socket_activation;
+mod socket_recovery;
 mod stops;
 mod world;
 
@@ -36,7 +36,7 @@ fn keeper_process() {
 /// The entry point of a service that sends scripted `sd_notify` messages.
 #[test]
 #[ignore = "helper process"]
-fn speaking_process() {
+fn notifier_process() {
     if let Some(dir) = std::env::var_os(readiness::NOTIFIER_DIR) {
         readiness::run_notifier(dir.as_ref());
     }

@@ -22,7 +22,7 @@ fn starts(world: &World) -> usize {
 fn running(now: &Observation) -> u32 {
     match now.migration {
         Some((_, MigrationRun::Running { pid, .. })) => pid,
-        ref other => panic!("it does not run: {other:?}"),
+        ref other => panic!("not running: {other:?}"),
     }
 }
 
@@ -34,7 +34,7 @@ fn ended(now: &Observation) -> Option<&Exit> {
 }
 
 #[tokio::test]
-async fn what_was_not_seen_to_end_is_unknown_and_never_started_again() {
+async fn unobserved_migration_is_unknown_and_not_rerun() {
     let world = World::new();
     let launch = world.launch(5, "a", &counting(&world, "exec sleep 1000"));
     let pid = running(&world.client.migrate(&launch).await.unwrap());
@@ -50,7 +50,7 @@ async fn what_was_not_seen_to_end_is_unknown_and_never_started_again() {
 }
 
 #[tokio::test]
-async fn one_that_outlives_its_keeper_is_adopted_and_its_exit_is_unknown() {
+async fn adopted_migration_has_unknown_exit() {
     let world = World::new();
     let launch = world.launch(5, "a", &counting(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
     let pid = running(&world.client.migrate(&launch).await.unwrap());
@@ -65,7 +65,7 @@ async fn one_that_outlives_its_keeper_is_adopted_and_its_exit_is_unknown() {
 }
 
 #[tokio::test]
-async fn how_one_ended_is_known_to_every_later_keeper() {
+async fn migration_result_survives_keeper_restart() {
     let world = World::new();
     let launch = world.launch(5, "a", &counting(&world, "echo done\nexit 3"));
     world.client.migrate(&launch).await.unwrap();
@@ -79,7 +79,7 @@ async fn how_one_ended_is_known_to_every_later_keeper() {
 }
 
 #[tokio::test]
-async fn a_record_of_a_migration_keeps_no_secrets() {
+async fn migration_record_contains_no_secrets() {
     let world = World::new();
     let mut launch = world.launch(5, "a", &counting(&world, "exit 0"));
     launch.environment.insert("TOKEN".to_owned(), "geheim".to_owned());
@@ -90,7 +90,7 @@ async fn a_record_of_a_migration_keeps_no_secrets() {
 }
 
 #[tokio::test]
-async fn a_keeper_killed_at_any_moment_of_a_start_never_leads_to_a_second_one() {
+async fn keeper_crash_never_causes_a_second_start() {
     let world = World::new();
     let migrate = world.script("migrate", "echo $FENCE >> starts\nexit 0");
     let serve = world.script("serve", "exec sleep 1000");

@@ -13,42 +13,42 @@ use crate::{
 };
 
 /// Waits for the service to exit, and returns its exit status and note.
-async fn end(world: &World) -> (Exit, Option<String>) {
-    let ended = world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
+async fn wait_for_exit(world: &World) -> (Exit, Option<String>) {
+    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     let Process::Exited { exit, note, .. } = ended.process else { unreachable!("it was waited for") };
     (exit, note)
 }
 
 #[tokio::test]
-async fn who_forks_and_exits_is_told_to_stay_in_the_foreground() {
+async fn daemonizing_service_gets_foreground_hint() {
     let world = World::new();
     let serve = world.script("serve", "sleep 1000 &\nsetsid sleep 1000 &\nexit 0");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let message = "it left 2 processes behind: bin/serve must stay in the foreground";
-    assert_eq!(end(&world).await, (Exit::Code(0), Some(message.to_owned())));
+    assert_eq!(wait_for_exit(&world).await, (Exit::Code(0), Some(message.to_owned())));
     assert_eq!(world.programs(), [] as [u32; 0], "nothing of it is left");
 }
 
 #[tokio::test]
-async fn who_fails_and_leaves_something_behind_is_not_told_how_to_behave() {
+async fn failing_service_gets_no_foreground_hint() {
     let world = World::new();
     let serve = world.script("serve", "sleep 1000 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let message = "it left 1 process behind, which was killed";
-    assert_eq!(end(&world).await, (Exit::Code(3), Some(message.to_owned())));
+    assert_eq!(wait_for_exit(&world).await, (Exit::Code(3), Some(message.to_owned())));
     let plain = world.script("plain", "exit 3");
     world.client.stop(fence(5), GRACE).await.unwrap();
     world.client.start(&world.launch(6, "a", &plain)).await.unwrap();
-    assert_eq!(end(&world).await, (Exit::Code(3), None));
+    assert_eq!(wait_for_exit(&world).await, (Exit::Code(3), None));
 }
 
 #[tokio::test]
-async fn what_keeps_a_service_from_coming_back_is_said() {
+async fn restart_failure_is_reported() {
     let world = World::new();
     let serve = world.script("serve", "exit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     // The shell must have read the script before it is removed.
-    end(&world).await;
+    wait_for_exit(&world).await;
     fs::remove_file(&serve).unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     let tried = world
@@ -64,7 +64,7 @@ async fn what_keeps_a_service_from_coming_back_is_said() {
 }
 
 #[tokio::test]
-async fn who_writes_a_gigabyte_at_once_takes_hardly_more_room_than_it_may() {
+async fn output_burst_uses_bounded_disk_and_memory() {
     const GIGABYTE: u64 = 1 << 30;
     let world = World::new();
     // The service is idle at first, so the keeper stops polling its log.
@@ -88,16 +88,16 @@ async fn who_writes_a_gigabyte_at_once_takes_hardly_more_room_than_it_may() {
     };
     let before = resident();
     fs::write(world.root().join("go"), "go\n").unwrap();
-    let mut most_bytes = 0;
-    let mut most_memory = 0;
-    until("it to have written all", || {
-        most_bytes = most_bytes.max(logged_bytes(&world));
-        most_memory = most_memory.max(resident());
+    let mut peak_bytes = 0;
+    let mut peak_memory = 0;
+    until("the output to finish", || {
+        peak_bytes = peak_bytes.max(logged_bytes(&world));
+        peak_memory = peak_memory.max(resident());
         world.root().join("over").exists().then_some(())
     })
     .await;
-    eprintln!("at most {} MiB on disk, {} MiB more memory", most_bytes >> 20, (most_memory - before) >> 20);
-    assert!(most_bytes < GIGABYTE / 4, "{most_bytes} bytes of a gigabyte were kept at once");
-    assert!(most_memory < before + (16 << 20), "the keeper grew from {before} to {most_memory} bytes");
-    until("it to be cut", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(())).await;
+    eprintln!("at most {} MiB on disk, {} MiB more memory", peak_bytes >> 20, (peak_memory - before) >> 20);
+    assert!(peak_bytes < GIGABYTE / 4, "{peak_bytes} bytes of a gigabyte were kept at once");
+    assert!(peak_memory < before + (16 << 20), "the keeper grew from {before} to {peak_memory} bytes");
+    until("the log to be trimmed", || (logged_bytes(&world) <= LOG_LIMIT_BYTES).then_some(())).await;
 }

@@ -16,7 +16,7 @@ use supervisor::KeeperClient;
 use crate::world::{self, KEEPER_DIR, World, fence, pid};
 
 #[tokio::test]
-async fn a_client_of_an_unknown_version_is_refused_before_it_is_read() {
+async fn unknown_client_version_is_rejected() {
     let world = World::new();
     world.client.observe().await.unwrap();
     for (hello, answer) in [
@@ -60,7 +60,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
     fs::create_dir_all(world.dir()).unwrap();
     let listener = UnixListener::bind(&socket).unwrap();
     std::thread::spawn(move || {
-        let mut asked = Vec::new();
+        let mut requests = Vec::new();
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             let mut lines = BufReader::new(stream.try_clone().unwrap()).lines();
@@ -71,11 +71,11 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
                 .unwrap();
             let request = lines.next().unwrap().unwrap();
             let known = ["start", "migrate", "observe", "retire"];
-            let word = request.trim_start_matches(['{', '"']).split('"').next().unwrap().to_owned();
-            let answer = match word.as_str() {
+            let kind = request.trim_start_matches(['{', '"']).split('"').next().unwrap().to_owned();
+            let answer = match kind.as_str() {
                 "retire" if busy => r#"{"occupied":{"release":"a","fence":{"incarnation":1,"revision":1}}}"#,
                 "retire" => r#""leaving""#,
-                word if known.contains(&word) => {
+                kind if known.contains(&kind) => {
                     r#"{"observed":{"change":1,"process":"stopped","migration":null,"fence":null}}"#
                 }
                 // The reply to a variant that serde does not recognize.
@@ -84,13 +84,13 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
                 }
             };
             writeln!(stream, "{answer}").unwrap();
-            asked.push(word.clone());
-            if word == "retire" && !busy {
+            requests.push(kind.clone());
+            if kind == "retire" && !busy {
                 fs::remove_file(&socket).unwrap();
                 break;
             }
         }
-        asked
+        requests
     })
 }
 
@@ -102,20 +102,20 @@ fn stop_old_keeper(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) 
 }
 
 #[tokio::test]
-async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_start() {
+async fn old_keeper_rejects_exec_options_until_replaced() {
     let world = World::new();
     let serve = world.script("serve", "ulimit -n > files; exec sleep 1000");
     let plain = world.launch(5, "a", &serve);
     let mut limited = plain.clone();
     limited.manner.limits.open_files = Some(100);
     // Keepers are compared by executable. The fake keeper's executable is this test binary.
-    let of = |program: &str| {
+    let client_for = |program: &str| {
         KeeperClient::new(supervisor::Options {
             program: Some(program.into()),
             ..world::options(&world.dir())
         })
     };
-    let client = of("/bin/sh");
+    let client = client_for("/bin/sh");
 
     // A busy keeper is not replaced. It serves the requests that it supports, and rejects the others.
     let old = old_keeper(&world, true);
@@ -128,8 +128,8 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     );
     assert!(message.contains("the supervisor is from an earlier build"), "{message}");
     assert!(message.ends_with("deployinator restart web"), "{message}");
-    let asked = stop_old_keeper(&world, old);
-    assert_eq!(asked, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
+    let requests = stop_old_keeper(&world, old);
+    assert_eq!(requests, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
     // An idle keeper is replaced, and the new one applies the options.
@@ -145,12 +145,12 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
 
     // An unsupported request triggers the replacement even if the executables match.
     let old = old_keeper(&world, false);
-    of("/proc/self/exe").start(&limited).await.unwrap();
+    client_for("/proc/self/exe").start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "start_in_manner", "retire"]);
 }
 
 #[tokio::test]
-async fn a_damaged_record_is_refused_with_its_name() {
+async fn damaged_record_error_names_the_file() {
     let world = World::new();
     world.client.observe().await.unwrap();
     world.client.shut_down(world::GRACE).await.unwrap();
@@ -168,8 +168,8 @@ async fn a_damaged_record_is_refused_with_its_name() {
 async fn a_directory_has_one_keeper() {
     let world = World::new();
     let clients = (0..4).map(|_| world::client(world.root()));
-    let asked: Vec<_> = clients.map(|client| tokio::spawn(async move { client.observe().await })).collect();
-    for observed in asked {
+    let requests: Vec<_> = clients.map(|client| tokio::spawn(async move { client.observe().await })).collect();
+    for observed in requests {
         observed.await.unwrap().unwrap();
     }
     world::until("all keepers but one to give up", || (world.keepers().len() == 1).then_some(())).await;
@@ -186,7 +186,7 @@ async fn a_directory_has_one_keeper() {
 }
 
 #[tokio::test]
-async fn a_directory_may_have_any_name_and_is_nobody_elses() {
+async fn directory_is_private_and_may_have_long_path() {
     let world = World::new();
     let dir = world.root().join("a-long-name-".repeat(15)).join("another-long-name-".repeat(10));
     let mut options = world::options(&dir);
@@ -205,16 +205,16 @@ async fn a_directory_may_have_any_name_and_is_nobody_elses() {
 }
 
 #[tokio::test]
-async fn a_keeper_that_cannot_be_run_is_said_at_once() {
+async fn keeper_spawn_failure_is_reported_immediately() {
     let world = World::new();
-    for (command, why) in
+    for (command, expected) in
         [("/nowhere/keeper", "run /nowhere/keeper"), ("false", "the supervisor exited (exit status: 1)")]
     {
         let mut options = world::options(&world.dir());
         options.keeper_command = vec![command.into()];
         let message = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
         assert!(
-            message.starts_with("observe through the supervisor of web: ") && message.contains(why),
+            message.starts_with("observe through the supervisor of web: ") && message.contains(expected),
             "{message}"
         );
     }

@@ -66,8 +66,8 @@ fn name(address: &str) -> SocketAddr {
 /// A launch of the test service. The shell prefix `before` decides whether it is the main process or a child.
 fn notifier(world: &World, revision: u64, before: &str) -> Launch {
     let this = std::env::current_exe().unwrap();
-    let words = "speaking_process --exact --ignored --nocapture";
-    let serve = world.script("serve", &format!("{before} {} {words}", this.display()));
+    let args = "notifier_process --exact --ignored --nocapture";
+    let serve = world.script("serve", &format!("{before} {} {args}", this.display()));
     let mut launch = world.launch(revision, "a", &serve);
     launch.manner.readiness = Readiness::Notify;
     launch.environment.insert(NOTIFIER_DIR.to_owned(), world.root().display().to_string());
@@ -86,7 +86,7 @@ async fn address(world: &World) -> String {
 fn notify_state(now: &Observation) -> (bool, Option<&str>) {
     match &now.process {
         Process::Running { ready, status, .. } => (*ready, status.as_deref()),
-        other => panic!("it does not run: {other:?}"),
+        other => panic!("not running: {other:?}"),
     }
 }
 
@@ -95,7 +95,7 @@ async fn until_notified(world: &World, wanted: (bool, Option<&str>)) -> Observat
 }
 
 #[tokio::test]
-async fn it_is_ready_once_it_has_said_so_and_no_longer_when_it_stops() {
+async fn readiness_follows_ready_and_stopping() {
     let world = World::new();
     let now = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     assert_eq!(notify_state(&now), (false, None));
@@ -108,7 +108,7 @@ async fn it_is_ready_once_it_has_said_so_and_no_longer_when_it_stops() {
 }
 
 #[tokio::test]
-async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_them() {
+async fn path_socket_is_used_when_folder_exists() {
     let world = World::new();
     let folder = world.root().join(supervisor::keeper::NOTIFY_FOLDER);
     fs::create_dir(&folder).unwrap();
@@ -121,11 +121,11 @@ async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_
     send_notification(&world, 0, "STATUS=warm");
     until_notified(&world, (false, Some("warm"))).await;
     // The next keeper binds the same path, whether or not the previous one removed the file.
-    for (n, end, word, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
+    for (n, signal, message, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
     {
-        world.kill_keeper(end).await;
+        world.kill_keeper(signal).await;
         world.client.observe().await.unwrap();
-        send_notification(&world, n, word);
+        send_notification(&world, n, message);
         until_notified(&world, (ready, Some("warm"))).await;
     }
     world.client.shut_down(GRACE).await.unwrap();
@@ -134,7 +134,7 @@ async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_
 }
 
 #[tokio::test]
-async fn a_process_below_it_may_speak_for_it_wherever_it_fled() {
+async fn detached_descendant_may_notify() {
     let world = World::new();
     world.client.start(&notifier(&world, 5, "sleep 1000 & setsid")).await.unwrap();
     send_notification(&world, 0, "READY=1");
@@ -142,19 +142,19 @@ async fn a_process_below_it_may_speak_for_it_wherever_it_fled() {
 }
 
 #[tokio::test]
-async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
+async fn unrelated_processes_and_migrations_are_ignored() {
     let world = World::new();
     world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let address = address(&world).await;
     UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &name(&address)).unwrap();
     // Give the migration the service's socket address, and its own message directory.
-    let below = world.root().join("migration");
-    fs::create_dir(&below).unwrap();
-    fs::write(below.join("say-0"), "READY=1\n").unwrap();
-    fs::write(below.join("say-1"), "READY=1\n").unwrap();
+    let subdir = world.root().join("migration");
+    fs::create_dir(&subdir).unwrap();
+    fs::write(subdir.join("say-0"), "READY=1\n").unwrap();
+    fs::write(subdir.join("say-1"), "READY=1\n").unwrap();
     let mut migrate = notifier(&world, 5, "exec");
     migrate.environment.insert("NOTIFY_SOCKET".to_owned(), address);
-    migrate.environment.insert(NOTIFIER_DIR.to_owned(), below.display().to_string());
+    migrate.environment.insert(NOTIFIER_DIR.to_owned(), subdir.display().to_string());
     world.client.migrate(&migrate).await.unwrap();
     world.file("migration/address").await;
     // Messages are handled in order, so the status below shows that the earlier ones were processed.
@@ -164,7 +164,7 @@ async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
 }
 
 #[tokio::test]
-async fn the_next_keeper_knows_what_was_said_and_hears_the_rest() {
+async fn notify_state_and_socket_survive_keeper_restart() {
     let world = World::new();
     let first = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     address(&world).await;
@@ -178,7 +178,7 @@ async fn the_next_keeper_knows_what_was_said_and_hears_the_rest() {
 }
 
 #[tokio::test]
-async fn a_service_that_is_started_again_is_not_ready_before_it_says_so_again() {
+async fn restart_resets_readiness() {
     let world = World::new();
     let first = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
@@ -194,16 +194,16 @@ async fn a_service_that_is_started_again_is_not_ready_before_it_says_so_again() 
 }
 
 #[tokio::test]
-async fn a_stranger_cannot_take_a_name_before_its_service_is_started() {
+async fn socket_name_changes_with_each_start() {
     let world = World::new();
     world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let taken = address(&world).await;
     world.client.shut_down(GRACE).await.unwrap();
     fs::remove_file(world.root().join("address")).unwrap();
     let bind = || UnixDatagram::bind_addr(&name(&taken)).ok();
-    let _stranger = until("the keeper to let go of the name", bind).await;
+    let _squatter = until("the keeper to let go of the name", bind).await;
     world.client.start(&notifier(&world, 6, "exec")).await.unwrap();
-    assert_ne!(address(&world).await, taken, "what was seen once tells nothing of the next");
+    assert_ne!(address(&world).await, taken, "the name must not be reused");
     send_notification(&world, 0, "READY=1");
     until_notified(&world, (true, None)).await;
 }
@@ -213,7 +213,7 @@ fn unheard(now: &Observation) -> bool {
 }
 
 #[tokio::test]
-async fn what_may_have_been_said_to_nobody_is_told_as_such() {
+async fn possibly_missed_notification_is_flagged() {
     let world = World::new();
     let now = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     assert!(!unheard(&now));
@@ -221,16 +221,16 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
     world.kill_keeper(Signal::KILL).await;
     // An unrelated process binds the free name, and receives the keeper's messages. Retry the bind, because sockets
     // close slightly after their process exits.
-    let stranger =
-        world::until("the name to be nobody's", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
+    let squatter =
+        world::until("the name to be free", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
     assert!(unheard(&world.client.observe().await.unwrap()));
     send_notification(&world, 0, "READY=1");
     let mut bytes = [0; 64];
-    assert_eq!(stranger.recv(&mut bytes).unwrap(), "READY=1".len());
+    assert_eq!(squatter.recv(&mut bytes).unwrap(), "READY=1".len());
     let now = world.client.observe().await.unwrap();
-    assert!(unheard(&now) && !notify_state(&now).0, "it is not known, and is not held against it");
+    assert!(unheard(&now) && !notify_state(&now).0, "readiness is unknown");
     // Once the name is free again, the keeper rebinds it and receives later messages.
-    drop(stranger);
+    drop(squatter);
     let mut n = 1;
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     loop {
@@ -249,7 +249,7 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
 }
 
 #[tokio::test]
-async fn what_was_said_before_a_keeper_is_told_to_end_is_known_to_the_next() {
+async fn pending_notification_is_saved_on_sigterm() {
     for _ in 0..6 {
         let world = World::new();
         world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
@@ -267,28 +267,28 @@ async fn what_was_said_before_a_keeper_is_told_to_end_is_known_to_the_next() {
 }
 
 #[tokio::test]
-async fn the_word_of_one_that_ended_at_once_is_heard_before_it_is_reaped() {
+async fn notification_is_read_before_sender_is_reaped() {
     let world = World::new();
     for revision in 5..13 {
         // An orphan sends one message and exits while the keeper is suspended, so the keeper sees both events at once.
-        let below = world.root().join(format!("once-{revision}"));
-        fs::create_dir(&below).unwrap();
+        let subdir = world.root().join(format!("once-{revision}"));
+        fs::create_dir(&subdir).unwrap();
         let this = std::env::current_exe().unwrap();
         let once = format!(
-            "(while [ ! -e {0}/go ]; do sleep 0.01; done; setsid {1} speaking_process --exact --ignored --nocapture &)\nexec sleep 1000",
-            below.display(),
+            "(while [ ! -e {0}/go ]; do sleep 0.01; done; setsid {1} notifier_process --exact --ignored --nocapture &)\nexec sleep 1000",
+            subdir.display(),
             this.display()
         );
         let mut launch = notifier(&world, revision, "exec");
         launch.program = world.script(&format!("serve-{revision}"), &once);
-        launch.environment.insert(NOTIFIER_DIR.to_owned(), below.display().to_string());
+        launch.environment.insert(NOTIFIER_DIR.to_owned(), subdir.display().to_string());
         launch.environment.insert(NOTIFY_ONCE.to_owned(), "1".to_owned());
-        fs::write(below.join("say-0"), "READY=1\n").unwrap();
+        fs::write(subdir.join("say-0"), "READY=1\n").unwrap();
         world.client.start(&launch).await.unwrap();
         let keeper = world.keeper();
         kill(keeper, Signal::STOP);
-        fs::write(below.join("go"), "").unwrap();
-        until("the orphan to have spoken and ended", || has_zombie_child(keeper).then_some(())).await;
+        fs::write(subdir.join("go"), "").unwrap();
+        until("the orphan to notify and exit", || has_zombie_child(keeper).then_some(())).await;
         kill(keeper, Signal::CONT);
         until_notified(&world, (true, None)).await;
         world.client.stop(fence(revision), GRACE).await.unwrap();
@@ -306,7 +306,7 @@ fn has_zombie_child(parent: u32) -> bool {
 }
 
 #[tokio::test]
-async fn a_service_that_is_not_asked_has_no_socket_and_is_ready_as_it_runs() {
+async fn service_without_notify_is_ready_immediately() {
     let world = World::new();
     let serve = world.script("serve", "echo \"${NOTIFY_SOCKET-none}\" > socket; exec sleep 1000");
     let now = world.client.start(&world::launch(world.root(), 5, "a", &serve)).await.unwrap();

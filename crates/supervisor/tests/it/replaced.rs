@@ -28,8 +28,8 @@ fn install(world: &World) -> PathBuf {
 fn options(world: &World, program: &Path) -> Options {
     let mut mark = OsString::from(format!("{KEEPER_DIR}="));
     mark.push(world.dir());
-    let words = ["keeper", "--dir"].map(OsString::from);
-    let command = [OsString::from("env"), mark, program.into()].into_iter().chain(words);
+    let args = ["keeper", "--dir"].map(OsString::from);
+    let command = [OsString::from("env"), mark, program.into()].into_iter().chain(args);
     Options {
         keeper_command: command.chain([world.dir().into_os_string()]).collect(),
         program: Some(program.to_owned()),
@@ -43,7 +43,7 @@ fn runs_file(keeper: u32, path: &Path) -> bool {
 }
 
 #[tokio::test]
-async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_next_start() {
+async fn upgraded_keeper_takes_over_at_next_start() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
@@ -74,7 +74,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
 }
 
 #[tokio::test]
-async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
+async fn keeper_stays_if_its_executable_is_missing() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
@@ -88,14 +88,14 @@ async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
 }
 
 #[tokio::test]
-async fn a_keeper_is_started_also_when_its_program_is_gone() {
+async fn missing_executable_uses_fallback() {
     let world = World::new();
     let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let started = options(&world, &program);
     // The fallback executable gets the same arguments.
-    let words: Vec<_> = started.keeper_command[..3].iter().map(|word| word.to_str().unwrap()).collect();
-    let otherwise = world.script("otherwise", &format!("exec {} \"$@\"", words.join(" ")));
+    let args: Vec<_> = started.keeper_command[..3].iter().map(|word| word.to_str().unwrap()).collect();
+    let otherwise = world.script("otherwise", &format!("exec {} \"$@\"", args.join(" ")));
     let gone = world.root().join("gone");
     let keeper_command =
         [gone.clone().into_os_string()].into_iter().chain(started.keeper_command[3..].to_vec());

@@ -12,7 +12,7 @@ use supervisor::KeeperClient;
 use crate::world::{self, GRACE, World, fence, pid, until};
 
 #[tokio::test]
-async fn an_exit_is_seen_at_once_with_its_code_and_its_last_words() {
+async fn exit_is_reported_promptly_with_code_and_output() {
     let world = World::new();
     let serve = world.script("serve", "echo out\necho err >&2\nexit 7");
     let before = Instant::now();
@@ -24,7 +24,7 @@ async fn an_exit_is_seen_at_once_with_its_code_and_its_last_words() {
 }
 
 #[tokio::test]
-async fn a_service_gets_what_was_said_and_inherits_nothing() {
+async fn service_gets_only_configured_environment() {
     let world = World::new();
     let body = "env | grep -v -e ^_= -e ^PWD= -e ^SHLVL= -e ^OLDPWD= | sort > env
 pwd > pwd
@@ -65,7 +65,7 @@ exec sleep 1000";
 }
 
 #[tokio::test]
-async fn every_way_not_to_exec_is_said_at_once() {
+async fn exec_errors_are_reported_immediately() {
     let world = World::new();
     let plain = world.root().join("plain");
     fs::write(&plain, "#!/bin/sh\n").unwrap();
@@ -92,7 +92,7 @@ async fn every_way_not_to_exec_is_said_at_once() {
 }
 
 #[tokio::test]
-async fn a_crash_loop_restarts_ever_more_slowly_and_can_be_stopped() {
+async fn crash_loop_backs_off_and_can_be_stopped() {
     let world = World::new();
     let serve = world.script("serve", "date +%s%N >> starts\nexit 1");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -108,7 +108,7 @@ async fn a_crash_loop_restarts_ever_more_slowly_and_can_be_stopped() {
 }
 
 #[tokio::test]
-async fn the_keeper_is_small() {
+async fn keeper_uses_little_memory() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();

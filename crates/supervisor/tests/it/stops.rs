@@ -14,7 +14,7 @@ use crate::world::{GRACE, World, fence, is_alive, pid, until};
 const WAIT: &str = "mkfifo nobody\nexec 3<>nobody\necho up > up\nwhile :; do read line <&3; done";
 
 #[tokio::test]
-async fn sigterm_is_enough_for_who_heeds_it() {
+async fn stop_sends_sigterm_first() {
     let world = World::new();
     let serve = world.script("serve", &format!("trap 'echo heard; exit 0' TERM\n{WAIT}"));
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -28,7 +28,7 @@ async fn sigterm_is_enough_for_who_heeds_it() {
 }
 
 #[tokio::test]
-async fn who_ignores_sigterm_is_killed_after_the_grace() {
+async fn stop_sends_sigkill_after_grace_period() {
     let world = World::new();
     let serve = world.script("serve", "trap '' TERM\necho up > up\nwhile :; do sleep 0.01; done");
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -36,7 +36,7 @@ async fn who_ignores_sigterm_is_killed_after_the_grace() {
     let grace = Duration::from_millis(300);
     let before = Instant::now();
     let stopped = world.client.stop(fence(5), grace).await.unwrap();
-    assert!(before.elapsed() >= grace, "killed before its time");
+    assert!(before.elapsed() >= grace, "killed before the grace period ended");
     assert_eq!(stopped.process, Process::Stopped);
     assert!(!is_alive(pid(&first)));
     assert_eq!(world.programs(), [] as [u32; 0]);
@@ -49,13 +49,13 @@ async fn a_second_stop_may_shorten_the_first() {
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.file("up").await;
     let client = world.client.clone();
-    let patient = tokio::spawn(async move { client.stop(fence(5), Duration::from_secs(3600)).await });
+    let slow_stop = tokio::spawn(async move { client.stop(fence(5), Duration::from_secs(3600)).await });
     world.client.stop(fence(5), Duration::from_millis(10)).await.unwrap();
-    assert_eq!(patient.await.unwrap().unwrap().process, Process::Stopped);
+    assert_eq!(slow_stop.await.unwrap().unwrap().process, Process::Stopped);
 }
 
 #[tokio::test]
-async fn grandchildren_go_too_wherever_they_fled() {
+async fn stop_kills_detached_descendants() {
     let world = World::new();
     // Three cases: a child in a new session, an orphan in the process group, and an orphan in a new session.
     let body = "setsid sleep 1000 &\n(sleep 1001 &)\n(setsid sh -c 'sleep 1002 & sleep 1003' &)\nwait";
@@ -67,7 +67,7 @@ async fn grandchildren_go_too_wherever_they_fled() {
 }
 
 #[tokio::test]
-async fn what_an_exit_leaves_is_gone_before_the_exit_is_told() {
+async fn leftovers_are_killed_before_exit_is_reported() {
     let world = World::new();
     let serve = world.script("serve", "setsid sleep 1000 &\nsleep 1001 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -77,7 +77,7 @@ async fn what_an_exit_leaves_is_gone_before_the_exit_is_told() {
 }
 
 #[tokio::test]
-async fn stopping_one_of_two_spares_the_other_and_its_orphans() {
+async fn stopping_migration_spares_service_and_orphans() {
     let world = World::new();
     let body = "(setsid sleep 1000 &)\nexec sleep 1000";
     let serve = world.script("serve", body);
@@ -97,7 +97,7 @@ async fn stopping_one_of_two_spares_the_other_and_its_orphans() {
 }
 
 #[tokio::test]
-async fn a_service_is_told_to_stop_by_the_signal_that_it_was_started_with() {
+async fn stop_uses_configured_signal() {
     let signals = [
         StopSignal::Hup,
         StopSignal::Int,
@@ -109,8 +109,8 @@ async fn a_service_is_told_to_stop_by_the_signal_that_it_was_started_with() {
     for signal in signals {
         let name = StopSignal::ALL.iter().find(|(_, each)| *each == signal).unwrap().0;
         let world = World::new();
-        let word = name.strip_prefix("SIG").unwrap();
-        let body = format!("trap '' TERM\ntrap 'echo heard; exit 0' {word}\n{WAIT}");
+        let short_name = name.strip_prefix("SIG").unwrap();
+        let body = format!("trap '' TERM\ntrap 'echo heard; exit 0' {short_name}\n{WAIT}");
         let mut launch = world.launch(5, "a", &world.script("serve", &body));
         launch.manner.stop_signal = signal;
         world.client.start(&launch).await.unwrap();
@@ -126,7 +126,7 @@ async fn a_service_is_told_to_stop_by_the_signal_that_it_was_started_with() {
 }
 
 #[tokio::test]
-async fn a_first_process_that_is_told_alone_lets_its_worker_finish() {
+async fn mixed_mode_signals_only_main_process_first() {
     let world = World::new();
     world.script(
         "worker",
@@ -153,7 +153,7 @@ while kill -0 $worker 2>/dev/null; do wait $worker; done";
 }
 
 #[tokio::test]
-async fn what_a_first_process_leaves_behind_is_told_when_that_has_ended() {
+async fn mixed_mode_signals_workers_after_main_exits() {
     let world = World::new();
     world.script("worker", &format!("trap 'echo heard > heard; exit 0' TERM\n{WAIT}"));
     let mut launch = world.launch(5, "a", &world.script("serve", "./worker & wait"));
@@ -167,7 +167,7 @@ async fn what_a_first_process_leaves_behind_is_told_when_that_has_ended() {
 }
 
 #[tokio::test]
-async fn a_program_whose_first_thread_has_ended_still_runs_and_is_stopped() {
+async fn process_with_exited_main_thread_is_stopped() {
     let world = World::new();
     let source = world.root().join("serve.c");
     let text = "#include <pthread.h>\n#include <unistd.h>\n\
@@ -176,8 +176,8 @@ async fn a_program_whose_first_thread_has_ended_still_runs_and_is_stopped() {
     std::fs::write(&source, text).unwrap();
     let serve = world.root().join("serve");
     // `cc` is available wherever Rust is built.
-    let made = std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
-    assert!(made.unwrap().success());
+    let compiled = std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
+    assert!(compiled.unwrap().success());
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let stat = format!("/proc/{}/stat", pid(&first));
     until("its first thread to end", || {
@@ -190,5 +190,5 @@ async fn a_program_whose_first_thread_has_ended_still_runs_and_is_stopped() {
     assert_eq!(stopped.process, Process::Stopped);
     // At most a zombie remains, which init will reap.
     let threads = std::fs::read_dir(format!("/proc/{}/task", pid(&first))).map_or(0, Iterator::count);
-    assert!(threads <= 1, "{threads} threads run on");
+    assert!(threads <= 1, "{threads} threads still run");
 }

@@ -54,7 +54,7 @@ impl World {
         let path = self.root().join(name);
         let text = format!("#!/bin/sh\n{body}\n");
         // Do not rewrite an identical script, because a running shell may still be reading it.
-        if fs::read_to_string(&path).is_ok_and(|there| there == text) {
+        if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             return path;
         }
         // If this process wrote it, another test's child could inherit the open file, and running it would fail.
@@ -170,10 +170,10 @@ pub(crate) fn options(dir: &Path) -> Options {
     let mut mark = OsString::from(format!("{KEEPER_DIR}="));
     mark.push(dir);
     let this = std::env::current_exe().unwrap().into_os_string();
-    let words = ["keeper_process", "--exact", "--ignored", "--nocapture"].map(OsString::from);
+    let args = ["keeper_process", "--exact", "--ignored", "--nocapture"].map(OsString::from);
     Options {
         dir: dir.to_owned(),
-        keeper_command: [OsString::from("env"), mark, this].into_iter().chain(words).collect(),
+        keeper_command: [OsString::from("env"), mark, this].into_iter().chain(args).collect(),
         otherwise: None,
         program: None,
         service: "web".parse().unwrap(),
@@ -202,7 +202,7 @@ pub(crate) fn launch(root: &Path, revision: u64, release: &str, program: &Path) 
 pub(crate) fn pid(now: &Observation) -> u32 {
     match now.process {
         Process::Running { pid, .. } => pid,
-        ref other => panic!("it does not run: {other:?}"),
+        ref other => panic!("not running: {other:?}"),
     }
 }
 

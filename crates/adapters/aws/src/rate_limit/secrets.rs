@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn thirty_parameters_take_under_two_seconds_and_two_hundred_under_a_minute() {
+    fn reads_follow_burst_then_rate() {
         let mut limiter = Limiter::new(PARAMETERS_PER_SECOND);
         let mut now = Duration::ZERO;
         let times: Vec<u64> = (0..200).map(|_| read(&mut limiter, &mut now).as_secs()).collect();

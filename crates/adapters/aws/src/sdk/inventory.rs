@@ -354,7 +354,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_stopped_and_started_is_as_old_as_before() {
+    fn launch_time_survives_stop_and_start() {
         let interface = |index, attached| {
             let attachment = InstanceNetworkInterfaceAttachment::builder().device_index(index);
             let attachment = attachment.attach_time(DateTime::from_secs(attached)).build();

@@ -21,11 +21,11 @@ use tokio::{
 
 use crate::{
     scaling::call_scaling_group,
-    stage::{REGION, Service, TestAccount, fast_options, target_of, wait_for},
+    fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for},
 };
 
-struct World {
-    stage: TestAccount,
+struct BalancerFixture {
+    account: TestAccount,
     balancer: TargetGroups,
     services: [Service; 2],
     targets: [Target; 2],
@@ -33,26 +33,26 @@ struct World {
     request: Mutex<Option<JoinHandle<String>>>,
 }
 
-impl World {
+impl BalancerFixture {
     async fn new(kind: TargetType) -> Self {
-        let stage = TestAccount::new().await;
+        let account = TestAccount::new().await;
         let first = Service::new(0).await;
         let second = Service::new(first.address.port()).await;
-        let ids = [stage.instance(first.ip()).await, stage.instance(second.ip()).await];
-        let (group, front) = stage.group("web", &fast_options(kind)).await;
-        let (balancer, one) = target_of(&stage.session(), &[&group], &ids[0], first.address);
+        let ids = [account.instance(first.ip()).await, account.instance(second.ip()).await];
+        let (group, front) = account.group("web", &fast_options(kind)).await;
+        let (balancer, one) = target_of(&account.session(), &[&group], &ids[0], first.address);
         let two = Target { host: ids[1].parse().unwrap(), address: second.address };
         let services = [first, second];
         let targets = [one, two];
-        Self { stage, balancer, services, targets, front, request: Mutex::default() }
+        Self { account, balancer, services, targets, front, request: Mutex::default() }
     }
 
     fn service(&self, target: &Target) -> &Service {
-        self.services.iter().find(|service| service.address == target.address).expect("one of ours")
+        self.services.iter().find(|service| service.address == target.address).expect("a known target")
     }
 }
 
-impl Fixture for World {
+impl Fixture for BalancerFixture {
     type Balancer = TargetGroups;
 
     fn balancer(&self) -> &TargetGroups {
@@ -79,12 +79,12 @@ impl Fixture for World {
         });
         *self.request.lock().await = Some(request);
         let held = self.service(target).held.clone();
-        arrived(&held).await;
+        wait_for_request(&held).await;
     }
 
     async fn end_request(&self, target: &Target) {
         self.service(target).release.notify_one();
-        let request = self.request.lock().await.take().expect("it was begun");
+        let request = self.request.lock().await.take().expect("a pending request");
         let answer = request.await.expect("the caller does not panic");
         assert!(answer.starts_with("HTTP/1.1 200"), "the request was lost: {answer:?}");
     }
@@ -95,12 +95,12 @@ impl Fixture for World {
             FaultKind::Transient => Cause::Html,
             FaultKind::Permanent => Cause::Denied,
         };
-        self.stage.control.add_fault(&Fault::of("elasticloadbalancing:*", cause).calls(1)).await.unwrap();
+        self.account.control.add_fault(&Fault::of("elasticloadbalancing:*", cause).calls(1)).await.unwrap();
     }
 
     async fn lose_next_answer(&self) {
         let fault = Fault::of("elasticloadbalancing:*", Cause::LoseAnswer).calls(1);
-        self.stage.control.add_fault(&fault).await.unwrap();
+        self.account.control.add_fault(&fault).await.unwrap();
     }
 
     async fn pass_time(&self) {
@@ -110,16 +110,16 @@ impl Fixture for World {
 
 #[tokio::test]
 async fn targets_by_instance_obey_the_contract() {
-    contract::check(&World::new(TargetType::Instance).await).await;
+    contract::check(&BalancerFixture::new(TargetType::Instance).await).await;
 }
 
 #[tokio::test]
 async fn targets_by_address_obey_the_contract() {
-    contract::check(&World::new(TargetType::Ip).await).await;
+    contract::check(&BalancerFixture::new(TargetType::Ip).await).await;
 }
 
 /// Waits until the stub service has received the request.
-async fn arrived(held: &AtomicU32) {
+async fn wait_for_request(held: &AtomicU32) {
     for _ in 0..1_000 {
         if held.load(Ordering::Acquire) == 1 {
             return;
@@ -129,44 +129,44 @@ async fn arrived(held: &AtomicU32) {
     panic!("waited for a request to arrive");
 }
 
-async fn until(balancer: &TargetGroups, target: &Target, wanted: TargetHealth) {
-    wait_for(&format!("{wanted:?}"), async || balancer.health(target).await.expect("standing") == wanted)
+async fn wait_for_health(balancer: &TargetGroups, target: &Target, wanted: TargetHealth) {
+    wait_for(&format!("{wanted:?}"), async || balancer.health(target).await.expect("query health") == wanted)
         .await;
 }
 
 #[tokio::test]
-async fn in_several_groups_it_is_in_service_in_all_and_gone_from_all() {
-    let stage = TestAccount::new().await;
+async fn health_combines_all_target_groups() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (http, _) = stage.group("http", &fast_options(TargetType::Instance)).await;
-    let (tls, _) = stage.group("tls", &fast_options(TargetType::Ip)).await;
-    let (balancer, target) = target_of(&stage.session(), &[&http, &tls], &id, service.address);
+    let id = account.instance(service.ip()).await;
+    let (http, _) = account.group("http", &fast_options(TargetType::Instance)).await;
+    let (tls, _) = account.group("tls", &fast_options(TargetType::Ip)).await;
+    let (balancer, target) = target_of(&account.session(), &[&http, &tls], &id, service.address);
     balancer.check(&target).await.expect("both can be used");
     balancer.join(&target).await.expect("join");
-    until(&balancer, &target, TargetHealth::InService).await;
-    let own = |group: &GroupView| target_of(&stage.session(), &[group], &id, service.address).0;
+    wait_for_health(&balancer, &target, TargetHealth::InService).await;
+    let own = |group: &GroupView| target_of(&account.session(), &[group], &id, service.address).0;
     own(&tls).leave(&target).await.expect("leave one of them");
     assert_eq!(
         balancer.health(&target).await.unwrap(),
         TargetHealth::Initial,
         "one of them still sends requests"
     );
-    until(&own(&tls), &target, TargetHealth::Absent).await;
+    wait_for_health(&own(&tls), &target, TargetHealth::Absent).await;
     assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Initial, "gone from one only");
     balancer.leave(&target).await.expect("leave");
-    until(&balancer, &target, TargetHealth::Absent).await;
+    wait_for_health(&balancer, &target, TargetHealth::Absent).await;
 }
 
 #[tokio::test]
-async fn instances_of_a_service_are_targets_of_their_own() {
-    let stage = TestAccount::new().await;
+async fn service_instances_are_separate_targets() {
+    let account = TestAccount::new().await;
     let first = Service::new(0).await;
-    let id = stage.instance(first.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
+    let id = account.instance(first.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let group_port = 9000;
     let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: group_port };
-    let balancer = stage.session().target_groups(REGION, vec![of], first.address.port());
+    let balancer = account.session().target_groups(REGION, vec![of], first.address.port());
     let target = |n: u16| Target {
         host: id.parse().unwrap(),
         address: SocketAddr::new(first.address.ip(), first.address.port() + n),
@@ -175,7 +175,7 @@ async fn instances_of_a_service_are_targets_of_their_own() {
         balancer.join(&target(n)).await.expect("join");
     }
     let ports = async || {
-        let targets = stage.control.targets("web").await.unwrap();
+        let targets = account.control.targets("web").await.unwrap();
         let draining = targets.iter().filter(|target| target.state != "draining");
         draining.map(|target| target.port).collect::<Vec<_>>()
     };
@@ -185,80 +185,80 @@ async fn instances_of_a_service_are_targets_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_target_that_somebody_else_took_out_is_absent_and_one_that_is_stopped_says_so() {
-    let stage = TestAccount::new().await;
+async fn health_reports_dropped_and_stopped_targets() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
+    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
-    until(&balancer, &target, TargetHealth::InService).await;
-    stage.control.drop_target("web", &id, service.address.port()).await.unwrap();
-    until(&balancer, &target, TargetHealth::Absent).await;
+    wait_for_health(&balancer, &target, TargetHealth::InService).await;
+    account.control.drop_target("web", &id, service.address.port()).await.unwrap();
+    wait_for_health(&balancer, &target, TargetHealth::Absent).await;
     balancer.join(&target).await.expect("join");
-    until(&balancer, &target, TargetHealth::InService).await;
-    stage.control.act(&id, fakeaws::Act::Stop).await.unwrap();
+    wait_for_health(&balancer, &target, TargetHealth::InService).await;
+    account.control.act(&id, fakeaws::Act::Stop).await.unwrap();
     wait_for("the balancer to say that it is stopped", async || {
-        let standing = balancer.health(&target).await.expect("standing");
-        matches!(standing, TargetHealth::Unused { reason } if reason.contains("Target.InvalidState"))
+        let health = balancer.health(&target).await.expect("query health");
+        matches!(health, TargetHealth::Unused { reason } if reason.contains("Target.InvalidState"))
     })
     .await;
 }
 
 #[tokio::test]
-async fn all_calls_of_an_agent_share_one_allowance() {
-    let stage = TestAccount::new().await;
+async fn session_calls_share_one_rate_limit() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     // Use the production rate limit.
-    let session = aws::Session::new(stage.config());
+    let session = aws::Session::new(account.config());
     let (one, target) = target_of(&session, &[&group], &id, service.address);
     let (two, _) = target_of(&session, &[&group], &id, service.address);
     let began = std::time::Instant::now();
-    let mut told = 0;
+    let mut rejected = 0;
     while began.elapsed() < Duration::from_secs(3) {
         let both = tokio::join!(one.health(&target), two.health(&target));
-        told += [both.0, both.1].iter().filter(|standing| standing.is_err()).count();
+        rejected += [both.0, both.1].iter().filter(|health| health.is_err()).count();
     }
-    let took = u64::from(aws::rate_limit::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
-    let most = u64::from(aws::rate_limit::BURST) + took;
-    let calls = stage.calls("elasticloadbalancing:DescribeTargetHealth").await
-        + stage.calls("elasticloadbalancing:DescribeTargetGroups").await;
-    assert!(u64::from(aws::rate_limit::BURST) <= calls && calls <= most, "{calls} calls, and {told} refused");
+    let refilled = u64::from(aws::rate_limit::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
+    let limit = u64::from(aws::rate_limit::BURST) + refilled;
+    let calls = account.calls("elasticloadbalancing:DescribeTargetHealth").await
+        + account.calls("elasticloadbalancing:DescribeTargetGroups").await;
+    assert!(u64::from(aws::rate_limit::BURST) <= calls && calls <= limit, "{calls} calls, and {rejected} refused");
 }
 
 #[tokio::test]
-async fn the_calls_that_are_made_are_those_of_the_policy() {
-    let stage = TestAccount::new().await;
+async fn api_calls_match_the_policy() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
-    let metadata = stage.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
+    let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     balancer.check(&target).await.expect("check");
     balancer.join(&target).await.expect("join");
-    balancer.health(&target).await.expect("standing");
+    balancer.health(&target).await.expect("query health");
     balancer.leave(&target).await.expect("leave");
     let tags = [("a".to_owned(), vec!["b".to_owned()])].into();
     let address = aws::AddressKind::PrivateIpv4;
     let poll = Duration::from_secs(60);
     let fleet = aws::Fleet { tags, address, port: 1, poll };
     ports::Inventory::list(&session.inventory(fleet)).await.expect("list");
-    stage.control.put_object("releases", "web", b"/a".to_vec()).await.expect("an object");
+    account.control.put_object("releases", "web", b"/a".to_vec()).await.expect("an object");
     let object = session.object(&"s3://releases/web".parse().expect("an address")).expect("a channel");
     ports::Channel::poll(&object, None).await.expect("poll");
-    for (keeper, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
-        stage.control.put_object(keeper, name, b"secret".to_vec()).await.expect("a secret");
-        let secret = format!("{keeper}:{name}").parse().expect("an address");
+    for (backend, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
+        account.control.put_object(backend, name, b"secret".to_vec()).await.expect("a secret");
+        let secret = format!("{backend}:{name}").parse().expect("an address");
         assert_eq!(session.secrets().read(&secret).await.expect("read it"), "secret");
     }
-    call_scaling_group(&stage, &id, &session).await;
+    call_scaling_group(&account, &id, &session).await;
     let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("an ARN");
-    stage.session().alarms().read(&alarm).await;
+    account.session().alarms().read(&alarm).await;
     let called: std::collections::BTreeSet<String> =
-        stage.control.calls().await.unwrap().into_iter().map(|count| count.action).collect();
+        account.control.calls().await.unwrap().into_iter().map(|count| count.action).collect();
     let called: std::collections::BTreeSet<String> =
         called.into_iter().filter(|action| !action.starts_with("imds:")).collect();
     let allowed = aws::permissions::Action::ALL.map(|action| action.permission().to_owned());
@@ -266,68 +266,68 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
 }
 
 #[tokio::test]
-async fn only_unhealthy_targets_at_addresses_that_are_gone_are_swept() {
-    let stage = TestAccount::new().await;
-    let lives = Service::new(0).await;
+async fn sweep_removes_only_unhealthy_orphaned_targets() {
+    let account = TestAccount::new().await;
+    let alive = Service::new(0).await;
     let dead = Service::new(0).await;
     let other = Service::new(0).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
-    for service in [&lives, &dead, &other] {
-        stage.instance(service.ip()).await;
-        let (balancer, target) = target_of(&stage.session(), &[&group], "h1", service.address);
+    let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
+    for service in [&alive, &dead, &other] {
+        account.instance(service.ip()).await;
+        let (balancer, target) = target_of(&account.session(), &[&group], "h1", service.address);
         balancer.join(&target).await.expect("join");
-        until(&balancer, &target, TargetHealth::InService).await;
+        wait_for_health(&balancer, &target, TargetHealth::InService).await;
     }
     dead.healthy.store(false, Ordering::Release);
     other.healthy.store(false, Ordering::Release);
     let state = async |service: &Service| {
-        let targets = stage.control.targets("web").await.unwrap();
+        let targets = account.control.targets("web").await.unwrap();
         let ip = service.address.ip().to_string();
         targets.into_iter().find(|target| target.id == ip).map_or("gone".to_owned(), |target| target.state)
     };
     for service in [&dead, &other] {
         wait_for("it to be found unhealthy", async || state(service).await == "unhealthy").await;
     }
-    let gone = [lives.address.ip(), dead.address.ip()].into();
-    for port in [lives.address.port(), dead.address.port()] {
+    let gone = [alive.address.ip(), dead.address.ip()].into();
+    for port in [alive.address.port(), dead.address.port()] {
         let of = Group { arn: group.arn.clone(), name: group.name.clone(), port };
-        let swept = stage.session().sweep(REGION, &of, &gone).await.expect("sweep");
+        let swept = account.session().sweep(REGION, &of, &gone).await.expect("sweep");
         assert!(swept.deregistered.iter().all(|target| *target == dead.address.to_string()), "{swept:?}");
-        assert!(swept.left.iter().all(|target| *target == lives.address.to_string()), "{swept:?}");
+        assert!(swept.left.iter().all(|target| *target == alive.address.to_string()), "{swept:?}");
     }
     wait_for("the dead one to be gone", async || state(&dead).await == "gone").await;
-    assert_eq!((state(&lives).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
+    assert_eq!((state(&alive).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
     // Without a listener there are no health checks, so nothing is swept.
-    stage.control.detach("web").await.unwrap();
+    account.control.detach("web").await.unwrap();
     let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
-    let swept = stage.session().sweep(REGION, &of, &[other.address.ip()].into()).await.expect("sweep");
+    let swept = account.session().sweep(REGION, &of, &[other.address.ip()].into()).await.expect("sweep");
     assert_eq!((swept.deregistered, swept.left), (vec![], vec![other.address.to_string()]));
 }
 
 #[tokio::test]
-async fn who_leaves_is_told_how_long_the_longest_drain_takes_where_that_is_known() {
+async fn leave_returns_longest_known_drain_time() {
     const GET_ATTRIBUTES: &str = "elasticloadbalancing:DescribeTargetGroupAttributes";
-    let stage = TestAccount::new().await;
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (short, _) = stage.group("short", &fast_options(TargetType::Instance)).await;
+    let id = account.instance(service.ip()).await;
+    let (short, _) = account.group("short", &fast_options(TargetType::Instance)).await;
     let longer =
         GroupOptions { deregistration_delay: Duration::from_secs(7), ..fast_options(TargetType::Instance) };
-    let (long, _) = stage.group("long", &longer).await;
-    let (balancer, target) = target_of(&stage.session(), &[&short, &long], &id, service.address);
+    let (long, _) = account.group("long", &longer).await;
+    let (balancer, target) = target_of(&account.session(), &[&short, &long], &id, service.address);
     balancer.join(&target).await.expect("join");
     let all = [0, 1, 2, 3].map(|_| balancer.leave(&target));
-    for told in futures_util::future::join_all(all).await {
-        assert_eq!(told.expect("leave"), Some(Duration::from_secs(7)));
+    for delay in futures_util::future::join_all(all).await {
+        assert_eq!(delay.expect("leave"), Some(Duration::from_secs(7)));
     }
-    assert_eq!(stage.calls(GET_ATTRIBUTES).await, 2, "each group is asked once, whoever leaves");
+    assert_eq!(account.calls(GET_ATTRIBUTES).await, 2, "one call per group");
     // Deregistration succeeds promptly even if the delay cannot be read.
     for cause in [Cause::Error, Cause::Denied, Cause::Slow { ms: 60_000 }] {
-        let (balancer, target) = target_of(&stage.session(), &[&short, &long], &id, service.address);
+        let (balancer, target) = target_of(&account.session(), &[&short, &long], &id, service.address);
         balancer.join(&target).await.expect("join");
-        stage.control.add_fault(&Fault::of(GET_ATTRIBUTES, cause)).await.unwrap();
-        assert_eq!(balancer.leave(&target).await.expect("it leaves all the same"), None, "{cause:?}");
-        assert_eq!(balancer.health(&target).await.expect("standing"), TargetHealth::Draining, "{cause:?}");
-        stage.control.clear_faults().await.unwrap();
+        account.control.add_fault(&Fault::of(GET_ATTRIBUTES, cause)).await.unwrap();
+        assert_eq!(balancer.leave(&target).await.expect("leave despite the fault"), None, "{cause:?}");
+        assert_eq!(balancer.health(&target).await.expect("query health"), TargetHealth::Draining, "{cause:?}");
+        account.control.clear_faults().await.unwrap();
     }
 }

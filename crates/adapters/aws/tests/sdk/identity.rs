@@ -3,18 +3,18 @@
 use aws::{AddressKind, IdentityError, identity};
 use fakeaws::{Fault, FaultKind, NewInstance};
 
-use crate::stage::TestAccount;
+use crate::fixture::TestAccount;
 
-async fn with(new: NewInstance) -> (TestAccount, String, String) {
-    let stage = TestAccount::new().await;
-    let view = stage.control.launch(&new).await.expect("launch");
+async fn launch_instance(new: NewInstance) -> (TestAccount, String, String) {
+    let account = TestAccount::new().await;
+    let view = account.control.launch(&new).await.expect("launch");
     let metadata =
-        stage.control.open_metadata(&view.id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
-    (stage, view.id, format!("http://{metadata}"))
+        account.control.open_metadata(&view.id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
+    (account, view.id, format!("http://{metadata}"))
 }
 
 #[tokio::test]
-async fn an_instance_says_who_it_is() {
+async fn identity_is_read_from_metadata() {
     let new = NewInstance {
         private_ipv4: Some("10.0.0.7".parse().unwrap()),
         ipv6: Some("fd00::7".parse().unwrap()),
@@ -23,8 +23,8 @@ async fn an_instance_says_who_it_is() {
         tags_in_metadata: true,
         ..NewInstance::default()
     };
-    let (_stage, id, metadata) = with(new).await;
-    let found = identity(Some(&metadata)).await.expect("it says so");
+    let (_stage, id, metadata) = launch_instance(new).await;
+    let found = identity(Some(&metadata)).await.expect("query succeeds");
     assert_eq!(found.host.as_str(), id);
     assert_eq!(
         (found.region.as_deref(), found.zone.as_deref()),
@@ -37,20 +37,20 @@ async fn an_instance_says_who_it_is() {
 }
 
 #[tokio::test]
-async fn tags_that_it_does_not_say_are_not_known() {
-    let (_stage, _, metadata) = with(NewInstance::default()).await;
-    assert_eq!(identity(Some(&metadata)).await.expect("it says the rest").tags, None);
+async fn tags_are_unknown_unless_in_metadata() {
+    let (_stage, _, metadata) = launch_instance(NewInstance::default()).await;
+    assert_eq!(identity(Some(&metadata)).await.expect("read identity").tags, None);
 }
 
 #[tokio::test]
-async fn a_service_that_is_off_or_far_says_what_to_do() {
-    let (stage, _, metadata) = with(NewInstance::default()).await;
-    stage.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await.unwrap();
+async fn metadata_errors_suggest_a_fix() {
+    let (account, _, metadata) = launch_instance(NewInstance::default()).await;
+    account.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await.unwrap();
     let error = identity(Some(&metadata)).await.expect_err("it refuses");
     assert!(matches!(error, IdentityError::Refused { .. }), "{error:?}");
     assert!(error.to_string().contains("modify-instance-metadata-options"), "{error}");
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let error = identity(Some(&format!("http://{closed}"))).await.expect_err("nobody is there");
+    let error = identity(Some(&format!("http://{closed}"))).await.expect_err("closed port");
     assert!(matches!(error, IdentityError::Unreachable(_)), "{error:?}");
     assert!(error.to_string().contains("http-put-response-hop-limit"), "{error}");
 }

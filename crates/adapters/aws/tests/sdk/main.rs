@@ -3,7 +3,10 @@
 mod alarms;
 mod balancer;
 mod faults;
+mod fixture;
+mod health_cache;
 mod identity;
+mod infrastructure;
 mod inventory;
 mod lifecycle;
 mod mutations;
@@ -12,6 +15,3 @@ mod preflight;
 mod proof;
 mod scaling;
 mod secrets;
-mod stage;
-mod standings;
-mod surroundings;

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     proof::{binding, host},
-    stage::TestAccount,
+    fixture::TestAccount,
 };
 
 const SEED: u64 = 20_261_223;
@@ -50,15 +50,15 @@ fn mutated(text: &str, rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn no_other_proof_than_the_one_that_was_made_is_good() {
-    let stage = TestAccount::new().await;
-    let (_, good) = host(&stage).await;
-    let sts = stage.session().sts();
-    let text = serde_json::to_string(&good).expect("it travels");
+async fn mutated_proofs_are_rejected() {
+    let account = TestAccount::new().await;
+    let (_, good) = host(&account).await;
+    let sts = account.session().sts();
+    let text = serde_json::to_string(&good).expect("serialize");
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut unreadable = 0;
-    let mut senseless = 0;
-    let mut untrue = 0;
+    let mut malformed = 0;
+    let mut forged = 0;
     for _ in 0..10_000 {
         let Ok(proof) = serde_json::from_slice::<Proof>(&mutated(&text, &mut rng)) else {
             unreadable += 1;
@@ -68,11 +68,11 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
             continue;
         }
         if proof.check(SystemTime::now()).is_err() {
-            senseless += 1;
+            malformed += 1;
             continue;
         }
         // Only STS can detect a changed signature, key or token, or a slightly changed time.
-        untrue += 1;
+        forged += 1;
         let verdict = sts.verify(&proof, &binding()).await;
         assert!(
             matches!(verdict, Err(VerifyError::Refused(Refusal::Signature(_)))),
@@ -80,8 +80,8 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
         );
     }
     assert!(
-        [unreadable, senseless, untrue].iter().all(|count| *count > 100),
-        "{unreadable} {senseless} {untrue}"
+        [unreadable, malformed, forged].iter().all(|count| *count > 100),
+        "{unreadable} {malformed} {forged}"
     );
 }
 
@@ -94,7 +94,7 @@ struct StubSts {
 impl StubSts {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("local address");
         let (answer, responses) = watch::channel(Vec::new());
         tokio::spawn(async move {
             while let Ok((mut connection, _)) = listener.accept().await {
@@ -125,8 +125,8 @@ impl StubSts {
         sts.verify(proof, &binding()).await
     }
 
-    fn sts(&self, stage: &TestAccount) -> Sts {
-        let config = stage.config().into_builder().endpoint_url(format!("http://{}", self.address));
+    fn sts(&self, account: &TestAccount) -> Sts {
+        let config = account.config().into_builder().endpoint_url(format!("http://{}", self.address));
         Session::new(config.build()).sts()
     }
 }
@@ -143,13 +143,13 @@ const ARN: &str = "arn:aws:sts::123456789012:assumed-role/host/i-0123456789abcde
 const USER_ID: &str = "AROAIOSFODNN7EXAMPLE1:i-0123456789abcdef0";
 
 #[tokio::test]
-async fn an_answer_says_what_stands_in_it_or_nothing() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
+async fn mutated_responses_parse_exactly_or_fail() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
     let stub = StubSts::new().await;
-    let sts = stub.sts(&stage);
+    let sts = stub.sts(&account);
     let good = answer(ARN, USER_ID);
-    let original = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
+    let original = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
     let mut rng = StdRng::seed_from_u64(SEED);
     let mut refused = 0;
     let mut read = 0;
@@ -164,8 +164,8 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
         let Principal::Role { name, id, session } = &caller.principal else { panic!("{text}") };
         // A mutated name parses as another role. In production, TLS authenticates the response.
         let arn = format!("arn:aws:sts::{}:assumed-role/{name}/{session}", caller.account);
-        let said: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
-        let result = &said["GetCallerIdentityResponse"]["GetCallerIdentityResult"];
+        let parsed: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+        let result = &parsed["GetCallerIdentityResponse"]["GetCallerIdentityResult"];
         assert_eq!(
             (&result["Arn"], &result["UserId"]),
             (&arn.into(), &format!("{id}:{session}").into()),
@@ -182,28 +182,28 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
 }
 
 #[tokio::test]
-async fn unknown_fields_of_an_answer_are_ignored_at_every_level() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
+async fn unknown_response_fields_are_ignored() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
     let stub = StubSts::new().await;
-    let sts = stub.sts(&stage);
+    let sts = stub.sts(&account);
     let good = answer(ARN, USER_ID);
-    let expected = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
+    let expected = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("valid response");
     let extended = good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
     let caller = stub.verdict(&sts, &proof, "200 OK", extended.as_bytes()).await;
     assert_eq!(caller.expect("new fields are allowed"), expected);
 }
 
 #[tokio::test]
-async fn an_answer_of_another_form_is_none() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
+async fn malformed_responses_are_rejected() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
     let stub = StubSts::new().await;
-    let sts = stub.sts(&stage);
+    let sts = stub.sts(&account);
     let good = answer(ARN, USER_ID);
     let twice = good.replace(r#""Arn":"#, &format!(r#""Arn":"{ARN}","Arn":"#));
-    let redirect = format!("307 Temporary Redirect\r\nLocation: {}/", stage.server.api_url());
-    for (head, body, words) in [
+    let redirect = format!("307 Temporary Redirect\r\nLocation: {}/", account.server.api_url());
+    for (head, body, message) in [
         ("200 OK", twice, "answered 200, which is not an AWS response"),
         ("200 OK", good.clone() + &good, "answered 200, which is not an AWS response"),
         ("200 OK", good.replace("UserId", "More"), "answered 200, which is not an AWS response"),
@@ -229,19 +229,19 @@ async fn an_answer_of_another_form_is_none() {
         match stub.verdict(&sts, &proof, head, body.as_bytes()).await {
             Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, FaultKind::Transient);
-                assert!(Chain(&fault).to_string().ends_with(words), "{}", Chain(&fault));
+                assert!(Chain(&fault).to_string().ends_with(message), "{}", Chain(&fault));
             }
             other => panic!("{head} {body:.300}: {other:?}"),
         }
     }
-    assert_eq!(stage.calls("sts:GetCallerIdentity").await, 0, "a redirect was followed");
+    assert_eq!(account.calls("sts:GetCallerIdentity").await, 0, "a redirect was followed");
     for (arn, user_id) in [
         ("arn:aws:iam::123456789012:root", "123456789012"),
         ("arn:aws:sts::123456789012:federated-user/ann", "123456789012:ann"),
     ] {
         let verdict = stub.verdict(&sts, &proof, "200 OK", answer(arn, user_id).as_bytes()).await;
         assert!(
-            matches!(&verdict, Err(VerifyError::Refused(Refusal::Principal(said))) if said == arn),
+            matches!(&verdict, Err(VerifyError::Refused(Refusal::Principal(parsed))) if parsed == arn),
             "{verdict:?}"
         );
     }
@@ -252,16 +252,16 @@ async fn an_answer_of_another_form_is_none() {
 
 /// Uses tokio's paused clock.
 #[tokio::test]
-async fn an_answer_is_awaited_for_ten_seconds_at_most() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
+async fn verification_times_out_after_ten_seconds() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
-    let address = format!("http://{}", silent.local_addr().expect("it is bound"));
-    let sts = Session::new(stage.config().into_builder().endpoint_url(address).build()).sts();
+    let address = format!("http://{}", silent.local_addr().expect("local address"));
+    let sts = Session::new(account.config().into_builder().endpoint_url(address).build()).sts();
     tokio::time::pause();
     let began = tokio::time::Instant::now();
     let Err(VerifyError::Unavailable(fault)) = sts.verify(&proof, &binding()).await else {
-        panic!("who answers?")
+        panic!("expected a timeout")
     };
     assert!(Chain(&fault).to_string().ends_with("no answer in time"), "{}", Chain(&fault));
     assert!(began.elapsed().as_secs() <= 10);

@@ -8,70 +8,70 @@ use ports::{
     origin::{Body as _, Head, Opened, Resume},
 };
 
-use crate::stage::{REGION, TestAccount};
+use crate::fixture::{REGION, TestAccount};
 
 #[tokio::test]
-async fn an_object_is_read_once_and_then_asked_for_by_its_tag() {
-    let stage = TestAccount::new().await;
-    let object = stage.session().object(&"s3://releases/web/stable".parse().unwrap()).unwrap();
+async fn poll_uses_etag_after_first_read() {
+    let account = TestAccount::new().await;
+    let object = account.session().object(&"s3://releases/web/stable".parse().unwrap()).unwrap();
     let fault = object.poll(None).await.unwrap_err();
     assert!(Chain(&fault).to_string().contains("there is no such bucket"), "{}", Chain(&fault));
-    stage.control.put_object("releases", "another", Vec::new()).await.unwrap();
+    account.control.put_object("releases", "another", Vec::new()).await.unwrap();
     assert_eq!(object.poll(None).await.unwrap(), Poll::NotFound);
-    let tag = stage.control.put_object("releases", "web/stable", b"/a".to_vec()).await.unwrap();
-    let said = Content { bytes: b"/a".to_vec(), tag: Some(tag.clone()) };
-    assert_eq!(object.poll(None).await.unwrap(), Poll::Content(said));
+    let tag = account.control.put_object("releases", "web/stable", b"/a".to_vec()).await.unwrap();
+    let content = Content { bytes: b"/a".to_vec(), tag: Some(tag.clone()) };
+    assert_eq!(object.poll(None).await.unwrap(), Poll::Content(content));
     assert_eq!(object.poll(Some(&tag)).await.unwrap(), Poll::NotModified);
-    assert_eq!(stage.calls("s3:GetObject").await, 4);
+    assert_eq!(account.calls("s3:GetObject").await, 4);
 }
 
 #[tokio::test]
-async fn what_goes_wrong_is_told_and_classified() {
-    let stage = TestAccount::new().await;
-    let object = stage.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
-    stage.control.put_object("releases", "web", b"/a".to_vec()).await.unwrap();
-    for (fault, kind, words) in [
+async fn errors_have_expected_kind_and_message() {
+    let account = TestAccount::new().await;
+    let object = account.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
+    account.control.put_object("releases", "web", b"/a".to_vec()).await.unwrap();
+    for (fault, kind, message) in [
         (FaultKind::Denied, Kind::Permanent, "this host's role may not s3:GetObject: allow it"),
         (FaultKind::Denied, Kind::Permanent, "or there is no such object"),
         (FaultKind::Expired, Kind::Transient, "the credentials have expired"),
         (FaultKind::Html, Kind::Transient, "not an AWS response"),
         (FaultKind::CutAnswer, Kind::Transient, "read s3://releases/web: "),
     ] {
-        stage.control.add_fault(&Fault::of("s3:GetObject", fault).calls(1)).await.unwrap();
+        account.control.add_fault(&Fault::of("s3:GetObject", fault).calls(1)).await.unwrap();
         let fault = object.poll(None).await.unwrap_err();
         assert_eq!(fault.kind, kind, "{}", Chain(&fault));
-        assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
+        assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
     }
     assert!(matches!(object.poll(None).await.unwrap(), Poll::Content(_)));
 }
 
 #[tokio::test]
-async fn what_is_long_is_cut() {
-    let stage = TestAccount::new().await;
-    stage.control.put_object("releases", "web", vec![b'a'; LIMIT_BYTES * 3]).await.unwrap();
-    let object = stage.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
-    let Poll::Content(said) = object.poll(None).await.unwrap() else { panic!("it says nothing") };
-    assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
+async fn oversized_object_is_truncated() {
+    let account = TestAccount::new().await;
+    account.control.put_object("releases", "web", vec![b'a'; LIMIT_BYTES * 3]).await.unwrap();
+    let object = account.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
+    let Poll::Content(content) = object.poll(None).await.unwrap() else { panic!("expected content") };
+    assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
 }
 
 #[tokio::test]
-async fn a_bucket_of_another_region_is_asked_there() {
-    let stage = TestAccount::new().await;
+async fn only_s3_addresses_are_accepted() {
+    let account = TestAccount::new().await;
     let address = format!("s3://releases/web?region={REGION}");
-    assert!(stage.session().object(&address.parse().unwrap()).is_some());
+    assert!(account.session().object(&address.parse().unwrap()).is_some());
     for other in ["file:/web", "https://127.0.0.1/web"] {
-        assert!(stage.session().object(&other.parse().unwrap()).is_none(), "{other}");
+        assert!(account.session().object(&other.parse().unwrap()).is_none(), "{other}");
     }
 }
 
 #[tokio::test]
-async fn an_archive_is_read_to_its_end_and_one_that_was_replaced_is_known() {
-    let stage = TestAccount::new().await;
-    let object = stage.session().object(&"s3://releases/web.tar.zst".parse().unwrap()).unwrap();
+async fn download_resumes_and_detects_replacement() {
+    let account = TestAccount::new().await;
+    let object = account.session().object(&"s3://releases/web.tar.zst".parse().unwrap()).unwrap();
     let fault = object.open(None).await.unwrap_err();
     assert_eq!(fault.kind, Kind::Permanent, "{}", Chain(&fault));
     let long = vec![b'a'; LIMIT_BYTES * 3];
-    let tag = stage.control.put_object("releases", "web.tar.zst", long.clone()).await.unwrap();
+    let tag = account.control.put_object("releases", "web.tar.zst", long.clone()).await.unwrap();
     let Opened { head, mut body } = object.open(None).await.unwrap();
     assert_eq!(
         head,
@@ -85,10 +85,10 @@ async fn an_archive_is_read_to_its_end_and_one_that_was_replaced_is_known() {
     let resume = Resume { from: 5, tag: Some(tag) };
     let Head { from, length, .. } = object.open(Some(&resume)).await.unwrap().head;
     assert_eq!((from, length), (5, Some(long.len() as u64)), "only the rest is sent");
-    stage.control.put_object("releases", "web.tar.zst", b"other".to_vec()).await.unwrap();
+    account.control.put_object("releases", "web.tar.zst", b"other".to_vec()).await.unwrap();
     let fault = object.open(Some(&resume)).await.unwrap_err();
     assert!(Chain(&fault).to_string().contains("it was replaced"), "{}", Chain(&fault));
-    stage.control.remove_object("releases", "web.tar.zst").await.unwrap();
+    account.control.remove_object("releases", "web.tar.zst").await.unwrap();
     let fault = object.open(None).await.unwrap_err();
     assert!(
         Chain(&fault).to_string().ends_with("there is no such object: upload it, or correct the address")

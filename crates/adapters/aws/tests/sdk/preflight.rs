@@ -10,31 +10,31 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::stage::{REGION, Service, TestAccount, fast_options, target_of};
+use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of};
 
 #[tokio::test]
-async fn a_preflight_names_what_is_wrong() {
-    let stage = TestAccount::new().await;
+async fn preflight_errors_name_the_cause() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let check = async |group: &GroupView, host: &str| {
-        let (balancer, target) = target_of(&stage.session(), &[group], host, service.address);
+        let (balancer, target) = target_of(&account.session(), &[group], host, service.address);
         let fault = balancer.check(&target).await.expect_err("it cannot be used");
         assert_eq!(fault.kind, FaultKind::Permanent, "{fault:?}");
         ports::fault::Chain(&fault).to_string()
     };
-    let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
-    balancer.check(&target).await.expect("all is well");
+    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
+    balancer.check(&target).await.expect("preflight passes");
 
     let gone = GroupView { arn: group.arn.replace("/web/", "/wab/"), name: "wab".into() };
-    let words = check(&gone, &id).await;
-    assert!(words.starts_with("describe target group wab: TargetGroupNotFound"), "{words}");
+    let message = check(&gone, &id).await;
+    assert!(message.starts_with("describe target group wab: TargetGroupNotFound"), "{message}");
 
-    let words = check(&group, "h1").await;
+    let message = check(&group, "h1").await;
     assert!(
-        words.contains("its targets are instances, and this host is not named by an instance id"),
-        "{words}"
+        message.contains("its targets are instances, and this host is not named by an instance id"),
+        "{message}"
     );
 
     let permissions = [
@@ -43,76 +43,76 @@ async fn a_preflight_names_what_is_wrong() {
         "elasticloadbalancing:DescribeTargetHealth",
     ];
     for permission in permissions {
-        stage.control.add_fault(&Fault::of(permission, Cause::Denied)).await.unwrap();
-        let words = check(&group, &id).await;
-        assert!(words.contains(&format!("this host's role may not {permission}: allow it")), "{words}");
-        stage.control.clear_faults().await.unwrap();
+        account.control.add_fault(&Fault::of(permission, Cause::Denied)).await.unwrap();
+        let message = check(&group, &id).await;
+        assert!(message.contains(&format!("this host's role may not {permission}: allow it")), "{message}");
+        account.control.clear_faults().await.unwrap();
     }
 
-    stage.control.detach("web").await.unwrap();
-    let words = check(&group, &id).await;
-    assert!(words.contains("no load balancer sends requests to it"), "{words}");
-    assert_eq!(stage.control.targets("web").await.unwrap(), [], "a preflight registers nothing");
+    account.control.detach("web").await.unwrap();
+    let message = check(&group, &id).await;
+    assert!(message.contains("no load balancer sends requests to it"), "{message}");
+    assert_eq!(account.control.targets("web").await.unwrap(), [], "a preflight registers nothing");
 }
 
 #[tokio::test]
-async fn a_preflight_that_was_throttled_goes_on_where_it_was_and_the_next_one_begins_anew() {
-    let stage = TestAccount::new().await;
+async fn preflight_resumes_only_after_throttling() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
+    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
     let of = |call: &str| format!("elasticloadbalancing:{call}");
-    let only = async |call: &str| {
-        stage.control.clear_faults().await.unwrap();
-        stage.control.add_fault(&Fault::of(&of(call), Cause::Throttle)).await.unwrap();
+    let throttle_only = async |call: &str| {
+        account.control.clear_faults().await.unwrap();
+        account.control.add_fault(&Fault::of(&of(call), Cause::Throttle)).await.unwrap();
     };
     let calls = ["DescribeTargetHealth", "DescribeTargetGroupAttributes", "DescribeTargetGroups"];
     // Throttle a different call on each attempt, as if another program were using up the quota.
-    only(calls[0]).await;
-    let fault = balancer.check(&target).await.expect_err("it is told to slow down");
+    throttle_only(calls[0]).await;
+    let fault = balancer.check(&target).await.expect_err("throttled");
     assert_eq!(fault.kind, FaultKind::Throttled);
     for call in &calls[1..] {
-        only(call).await;
-        balancer.check(&target).await.expect("that one was answered before");
-        only(calls[0]).await;
-        balancer.check(&target).await.expect_err("a whole look was done, and this is another one");
+        throttle_only(call).await;
+        balancer.check(&target).await.expect("completed calls are not repeated");
+        throttle_only(calls[0]).await;
+        balancer.check(&target).await.expect_err("a new preflight repeats all calls");
     }
 }
 
 #[tokio::test]
-async fn a_host_in_a_zone_that_no_load_balancer_reaches_is_told_before_it_is_touched() {
-    let stage = TestAccount::new().await;
+async fn preflight_fails_in_zone_without_balancer() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     for (zone, reached) in [("b", true), ("d", false)] {
         let zone = format!("{REGION}{zone}");
-        let id = stage.instance_in(Some(&zone), service.ip()).await;
-        let metadata = stage.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-        let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+        let id = account.instance_in(Some(&zone), service.ip()).await;
+        let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+        let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
         let (balancer, target) = target_of(&session, &[&group], &id, service.address);
         let checked = balancer.check(&target).await;
         assert_eq!(checked.is_ok(), reached, "{zone}");
         if let Err(fault) = checked {
             assert_eq!(fault.kind, FaultKind::Permanent);
-            let words = ports::fault::Chain(&fault).to_string();
-            let begins = format!(
+            let message = ports::fault::Chain(&fault).to_string();
+            let prefix = format!(
                 "describe the load balancers of target group web: this host is in zone {zone}, and none of them is \
                  enabled there ("
             );
             assert!(
-                words.starts_with(&begins) && words.contains(&format!("{REGION}a, {REGION}b")),
-                "{words}"
+                message.starts_with(&prefix) && message.contains(&format!("{REGION}a, {REGION}b")),
+                "{message}"
             );
         }
-        stage.control.act(&id, fakeaws::Act::Terminate).await.expect("terminate it");
+        account.control.act(&id, fakeaws::Act::Terminate).await.expect("terminate it");
     }
 }
 
 /// Starts a stub metadata service for `(path suffix, value)` pairs, and returns its URL.
 async fn metadata(responses: Vec<(&'static str, String)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a metadata service");
-    let address = listener.local_addr().expect("it is bound");
+    let address = listener.local_addr().expect("local address");
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             let mut head = Vec::new();
@@ -123,10 +123,10 @@ async fn metadata(responses: Vec<(&'static str, String)>) -> String {
             }
             let head = String::from_utf8_lossy(&head).into_owned();
             let path = head.split(' ').nth(1).unwrap_or_default();
-            let said = responses.iter().find(|(end, _)| path.ends_with(end)).map(|(_, said)| said.as_str());
-            let said = said.or(path.ends_with("/api/token").then_some("token"));
-            let status = if said.is_some() { "200 OK" } else { "404 Not Found" };
-            let body = said.unwrap_or_default();
+            let text = responses.iter().find(|(end, _)| path.ends_with(end)).map(|(_, text)| text.as_str());
+            let text = text.or(path.ends_with("/api/token").then_some("token"));
+            let status = if text.is_some() { "200 OK" } else { "404 Not Found" };
+            let body = text.unwrap_or_default();
             let ttl = "x-aws-ec2-metadata-token-ttl-seconds: 600";
             let length = body.len();
             let answer = format!(
@@ -139,14 +139,14 @@ async fn metadata(responses: Vec<(&'static str, String)>) -> String {
 }
 
 #[tokio::test]
-async fn a_target_that_its_group_would_refuse_is_told_before_its_host_is_out() {
-    let stage = TestAccount::new().await;
+async fn preflight_rejects_unregistrable_targets() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
-    let (quic, _) = stage.group("quic", &quic).await;
+    let (quic, _) = account.group("quic", &quic).await;
     let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
-        let session = stage.session().on_instance_of(&metadata(responses).await).expect("an address");
+        let session = account.session().on_instance_of(&metadata(responses).await).expect("an address");
         let (balancer, target) = target_of(&session, &[group], "h1", address);
         balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
     };
@@ -158,15 +158,15 @@ async fn a_target_that_its_group_would_refuse_is_told_before_its_host_is_out() {
         (&group, service.address, elsewhere(), "and this host is in vpc-other: register it once by hand"),
         (&quic, service.address, vec![], "its targets need a QuicServerId: register it once by hand"),
     ] {
-        let said = check(group, address, responses).await.expect_err(why);
-        assert!(said.starts_with("describe target group ") && said.contains(why), "{said}");
+        let text = check(group, address, responses).await.expect_err(why);
+        assert!(text.starts_with("describe target group ") && text.contains(why), "{text}");
     }
-    check(&group, service.address, vec![]).await.expect("nothing speaks against it");
+    check(&group, service.address, vec![]).await.expect("preflight passes");
     let by_hand = TargetDescription::builder()
         .id(service.ip().to_string())
         .port(service.address.port().into())
         .availability_zone("all");
-    let call = Client::new(&stage.config()).register_targets().target_group_arn(&group.arn);
+    let call = Client::new(&account.config()).register_targets().target_group_arn(&group.arn);
     call.targets(by_hand.build()).send().await.expect("register it by hand");
     check(&group, service.address, elsewhere()).await.expect("it is registered as its group needs it");
 }

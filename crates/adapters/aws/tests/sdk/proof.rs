@@ -13,7 +13,7 @@ use aws_sigv4::{
 use fakeaws::{AccessKey, Fault, FaultKind, NewInstance, NewKey};
 use ports::{FaultKind as Kind, fault::Chain};
 
-use crate::stage::{REGION, TestAccount};
+use crate::fixture::{REGION, TestAccount};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const GET_IDENTITY: &str = "sts:GetCallerIdentity";
@@ -23,30 +23,30 @@ pub(crate) fn binding() -> Binding {
 }
 
 /// Launches an instance with `role`. Returns its id and a session on it.
-pub(crate) async fn instance(stage: &TestAccount, role: Option<&str>) -> (String, Session) {
+pub(crate) async fn instance(account: &TestAccount, role: Option<&str>) -> (String, Session) {
     let new = NewInstance { role: role.map(str::to_owned), ..NewInstance::default() };
-    let id = stage.control.launch(&new).await.expect("launch").id;
-    let metadata = stage.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
-    let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let id = account.control.launch(&new).await.expect("launch").id;
+    let metadata = account.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
     (id, session)
 }
 
 /// Launches an instance. Returns its id and a proof of its identity.
-pub(crate) async fn host(stage: &TestAccount) -> (String, Proof) {
-    let (id, session) = instance(stage, Some("host")).await;
+pub(crate) async fn host(account: &TestAccount) -> (String, Proof) {
+    let (id, session) = instance(account, Some("host")).await;
     let credentials = session.instance_credentials().await.expect("credentials");
     (id, session.sts().prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove"))
 }
 
-async fn key(stage: &TestAccount, new: &NewKey) -> Credentials {
-    let AccessKey { id, secret, token } = stage.control.make_key(new).await.expect("make a key");
+async fn key(account: &TestAccount, new: &NewKey) -> Credentials {
+    let AccessKey { id, secret, token } = account.control.make_key(new).await.expect("make a key");
     Credentials::new(id, secret, token, None, "test")
 }
 
-async fn verified(stage: &TestAccount, credentials: Credentials) -> Caller {
-    let sts = stage.session().sts();
+async fn verified(account: &TestAccount, credentials: Credentials) -> Caller {
+    let sts = account.session().sts();
     let proof = sts.prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove");
-    sts.verify(&proof, &binding()).await.expect("it is good")
+    sts.verify(&proof, &binding()).await.expect("valid proof")
 }
 
 async fn refusal(sts: &Sts, proof: &Proof, binding: &Binding) -> Refusal {
@@ -72,61 +72,61 @@ fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, he
     };
     let identity = credentials.clone().into();
     let parameters = v4::SigningParams::builder().identity(&identity).region(region).name("sts").time(at);
-    let parameters = parameters.settings(SigningSettings::default()).build().expect("all is there").into();
+    let parameters = parameters.settings(SigningSettings::default()).build().expect("signing parameters").into();
     let headers = headers.iter().map(|name| (*name, value(name)));
     let body = SignableBody::Bytes(b"Action=GetCallerIdentity&Version=2011-06-15");
-    let request = SignableRequest::new("POST", url, headers, body).expect("a question");
-    let (said, _) = sign(request, &parameters).expect("sign").into_parts();
-    said.headers().find(|(name, _)| *name == "authorization").expect("it is signed").1.to_owned()
+    let request = SignableRequest::new("POST", url, headers, body).expect("signable request");
+    let (instructions, _) = sign(request, &parameters).expect("sign").into_parts();
+    instructions.headers().find(|(name, _)| *name == "authorization").expect("it is signed").1.to_owned()
 }
 
 const HEADERS: [&str; 5] =
     ["accept", "content-type", "x-deployinator-cluster", "x-deployinator-key", "x-deployinator-nonce"];
 
 #[tokio::test]
-async fn a_host_proves_which_instance_it_is_and_a_person_who_he_is() {
-    let stage = TestAccount::new().await;
-    let (id, proof) = host(&stage).await;
-    let text = serde_json::to_string(&proof).expect("it travels");
+async fn proof_identifies_instance_or_user() {
+    let account = TestAccount::new().await;
+    let (id, proof) = host(&account).await;
+    let text = serde_json::to_string(&proof).expect("serialize");
     let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&text).expect("an object");
     assert_eq!(fields.keys().collect::<Vec<_>>(), ["authorization", "date", "region", "token"]);
-    let proof: Proof = serde_json::from_str(&text).expect("and comes");
-    let sts = stage.session().sts();
-    let caller = sts.verify(&proof, &binding()).await.expect("it is good");
+    let proof: Proof = serde_json::from_str(&text).expect("deserialize");
+    let sts = account.session().sts();
+    let caller = sts.verify(&proof, &binding()).await.expect("valid proof");
     assert_eq!((caller.partition.as_str(), caller.account.as_str()), ("aws", "123456789012"));
     let Principal::Role { name, session, .. } = &caller.principal else { panic!("{caller:?}") };
     assert_eq!((name.as_str(), session.as_str()), ("host", id.as_str()), "not the session's own credentials");
 
-    let (other, proof) = host(&stage).await;
-    let own = sts.verify(&proof, &binding()).await.expect("it is good");
+    let (other, proof) = host(&account).await;
+    let own = sts.verify(&proof, &binding()).await.expect("valid proof");
     assert_eq!(caller.check_instance(&id.parse().unwrap(), &own), Ok(()));
     let theirs = IdentityMismatch::Instance { theirs: id, expected: other.parse().unwrap() };
     assert_eq!(caller.check_instance(&other.parse().unwrap(), &own), Err(theirs));
 
-    let person = verified(&stage, key(&stage, &NewKey::user("ann")).await).await;
+    let person = verified(&account, key(&account, &NewKey::user("ann")).await).await;
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
     let refused = person.check_instance(&other.parse().unwrap(), &own).expect_err("a user is no host");
     assert!(refused.to_string().starts_with("it is user ann (AIDA"), "{refused}");
 }
 
 #[tokio::test]
-async fn a_host_without_a_role_has_nothing_to_prove_with() {
-    let stage = TestAccount::new().await;
-    let (_, session) = instance(&stage, None).await;
-    for (session, words) in [
+async fn instance_credentials_require_a_role() {
+    let account = TestAccount::new().await;
+    let (_, session) = instance(&account, None).await;
+    for (session, message) in [
         (session, "there are no credentials: give the instance a role"),
-        (stage.session(), "this host is not known to be an instance"),
+        (account.session(), "this host is not known to be an instance"),
     ] {
         let fault = session.instance_credentials().await.expect_err("those of the environment do not count");
-        assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
+        assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
     }
 }
 
 #[tokio::test]
-async fn a_proof_is_good_for_one_question_one_cluster_and_one_key() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
-    let sts = stage.session().sts();
+async fn proof_is_bound_to_nonce_cluster_and_key() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
+    let sts = account.session().sts();
     for other in [
         Binding { nonce: [8; 32], ..binding() },
         Binding { cluster: "staging".parse().unwrap(), ..binding() },
@@ -139,16 +139,16 @@ async fn a_proof_is_good_for_one_question_one_cluster_and_one_key() {
             "{refusal}"
         );
     }
-    sts.verify(&proof, &binding()).await.expect("it was good all the time");
+    sts.verify(&proof, &binding()).await.expect("valid with the original binding");
 }
 
 #[tokio::test]
-async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
-    let stage = TestAccount::new().await;
-    let sts = stage.session().sts();
-    let credentials = key(&stage, &NewKey::session("host", "i-0123456789abcdef0")).await;
+async fn clock_skew_is_rejected_without_calling_sts() {
+    let account = TestAccount::new().await;
+    let sts = account.session().sts();
+    let credentials = key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
-    for (time, words) in [
+    for (time, message) in [
         (now - 20 * MINUTE, "signed 20 min before now"),
         // STS would accept this future date, which would let a temporary holder of the credentials sign for later use.
         (now + 14 * MINUTE, "min after now"),
@@ -157,9 +157,9 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
         let proof = sts.prove(credentials.clone(), REGION, time, &binding()).expect("prove");
         let refusal = refusal(&sts, &proof, &binding()).await;
         assert!(matches!(refusal, Refusal::Clock { .. }), "{refusal}");
-        assert!(refusal.to_string().contains(words), "{refusal}");
+        assert!(refusal.to_string().contains(message), "{refusal}");
     }
-    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
+    assert_eq!(account.calls(GET_IDENTITY).await, 0);
     for time in [now - 4 * MINUTE, now + 4 * MINUTE] {
         let proof = sts.prove(credentials.clone(), REGION, time, &binding()).expect("prove");
         sts.verify(&proof, &binding()).await.expect("clocks may differ");
@@ -167,14 +167,14 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
 }
 
 #[tokio::test]
-async fn exactly_what_proves_something_has_to_be_signed() {
-    let stage = TestAccount::new().await;
-    let sts = stage.session().sts();
-    let credentials = key(&stage, &NewKey::session("host", "i-0123456789abcdef0")).await;
+async fn signed_headers_and_scope_must_match() {
+    let account = TestAccount::new().await;
+    let sts = account.session().sts();
+    let credentials = key(&account, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
     let good = sts.prove(credentials.clone(), REGION, now, &binding()).expect("prove");
     let with = |headers: &[&str]| {
-        let authorization = signed(&credentials, &stage.server.api_url(), REGION, now, headers);
+        let authorization = signed(&credentials, &account.server.api_url(), REGION, now, headers);
         Proof { authorization, ..good.clone() }
     };
     assert_eq!(with(&HEADERS), good);
@@ -192,17 +192,17 @@ async fn exactly_what_proves_something_has_to_be_signed() {
         let refusal = refusal(&sts, &proof, &binding()).await;
         assert!(matches!(refusal, Refusal::Scope(_)), "{refusal}");
     }
-    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
+    assert_eq!(account.calls(GET_IDENTITY).await, 0);
 }
 
 #[tokio::test]
-async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
-    let stage = TestAccount::new().await;
+async fn roles_are_compared_by_account_and_id() {
+    let account = TestAccount::new().await;
     let id = "i-0123456789abcdef0";
-    let own = verified(&stage, key(&stage, &NewKey::session("host", "i-0fedcba9876543210")).await).await;
+    let own = verified(&account, key(&account, &NewKey::session("host", "i-0fedcba9876543210")).await).await;
     let check = async |new: NewKey| {
-        let caller = verified(&stage, key(&stage, &new).await).await;
-        caller.check_instance(&id.parse().unwrap(), &own).map_err(|stranger| stranger.to_string())
+        let caller = verified(&account, key(&account, &new).await).await;
+        caller.check_instance(&id.parse().unwrap(), &own).map_err(|mismatch| mismatch.to_string())
     };
     let foreign = check(NewKey::session("host", id).of_account("210987654321")).await.unwrap_err();
     assert!(
@@ -218,16 +218,16 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
     // A caller-chosen session name passes too, which is why the verifier must also check with EC2.
     assert_eq!(check(NewKey::session("host", id)).await, Ok(()));
 
-    stage.control.remake_role("host").await.expect("make the role again");
-    let anew = check(NewKey::session("host", id)).await.unwrap_err();
-    assert!(anew.contains("a role that was deleted and recreated is a different role"), "{anew}");
+    account.control.remake_role("host").await.expect("make the role again");
+    let recreated = check(NewKey::session("host", id)).await.unwrap_err();
+    assert!(recreated.contains("a role that was deleted and recreated is a different role"), "{recreated}");
 }
 
 #[tokio::test]
-async fn a_region_is_in_the_table_or_refused() {
-    let stage = TestAccount::new().await;
-    let (_, good) = host(&stage).await;
-    let sts = stage.session().sts();
+async fn unknown_regions_are_rejected() {
+    let account = TestAccount::new().await;
+    let (_, good) = host(&account).await;
+    let sts = account.session().sts();
     for region in [
         "",
         "eu-central-9",
@@ -246,7 +246,7 @@ async fn a_region_is_in_the_table_or_refused() {
         assert_eq!(refusal, Refusal::Region(region.to_owned()));
         assert!(!refusal.to_string().contains(['\r', '\n']), "{refusal}");
     }
-    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
+    assert_eq!(account.calls(GET_IDENTITY).await, 0);
 }
 
 /// Sends no requests: the signature identifies the endpoint.
@@ -272,11 +272,11 @@ fn each_partition_has_its_own_domain() {
 }
 
 #[tokio::test]
-async fn an_sts_that_fails_is_no_refusal() {
-    let stage = TestAccount::new().await;
-    let (_, proof) = host(&stage).await;
-    let sts = stage.session().sts();
-    for (fault, kind, words) in [
+async fn sts_failure_is_reported_as_unavailable() {
+    let account = TestAccount::new().await;
+    let (_, proof) = host(&account).await;
+    let sts = account.session().sts();
+    for (fault, kind, message) in [
         (FaultKind::Throttle, Kind::Throttled, "Throttling: Rate exceeded"),
         (FaultKind::Unavailable, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::Html, Kind::Transient, "answered 502, which is not an AWS response"),
@@ -285,16 +285,16 @@ async fn an_sts_that_fails_is_no_refusal() {
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::CutAnswer, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
     ] {
-        stage.control.add_fault(&Fault::of(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
+        account.control.add_fault(&Fault::of(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
         match sts.verify(&proof, &binding()).await {
             Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, kind, "{}", Chain(&fault));
-                assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
+                assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
             }
             other => panic!("{other:?}"),
         }
     }
-    stage.control.set_credentials(fakeaws::Credentials::Expired).await.expect("let them expire");
+    account.control.set_credentials(fakeaws::Credentials::Expired).await.expect("let them expire");
     let refusal = refusal(&sts, &proof, &binding()).await;
     assert!(refusal.to_string().contains("its credentials are no longer valid (ExpiredToken"), "{refusal}");
 }

@@ -125,7 +125,7 @@ struct TestStore {
     folder: TempDir,
     origin: FakeOrigin,
     store: Archives,
-    made: AtomicUsize,
+    next_number: AtomicUsize,
 }
 
 impl Drop for TestStore {
@@ -144,19 +144,19 @@ impl TestStore {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
         let origin = FakeOrigin::default();
-        let store = Archives::new(store.expect("a new state directory is opened"), Arc::new(origin.clone()));
-        Self { folder, origin, store, made: AtomicUsize::new(0) }
+        let store = Archives::new(store.expect("open the store"), Arc::new(origin.clone()));
+        Self { folder, origin, store, next_number: AtomicUsize::new(0) }
     }
 
     /// Creates a release directory with unique content.
     fn release(&self) -> PathBuf {
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let root = self.folder.path().join(format!("source-{number}"));
-        fs::create_dir_all(root.join("bin")).expect("the test makes its own source");
+        fs::create_dir_all(root.join("bin")).expect("create the source");
         write(&root, "bin/serve", &format!("#!/bin/sh\necho {number}\n"), 0o755);
         // Incompressible data makes the archive span several chunks.
         let noise: Vec<u8> = (0..400).flat_map(|part| Sha256::digest(format!("{number} {part}"))).collect();
-        fs::write(root.join("noise"), noise).expect("and all that is in it");
+        fs::write(root.join("noise"), noise).expect("write the file");
         root
     }
 
@@ -172,7 +172,7 @@ impl TestStore {
     }
 
     async fn resolve(&self, source: &str) -> Release {
-        self.store.resolve(source).await.unwrap_or_else(|no| panic!("{source}: {no:?}"))
+        self.store.resolve(source).await.unwrap_or_else(|error| panic!("{source}: {error:?}"))
     }
 
     /// The error message with which `source` is rejected.
@@ -189,13 +189,13 @@ impl TestStore {
 }
 
 fn write(root: &Path, path: &str, text: &str, mode: u32) {
-    fs::write(root.join(path), text).expect("the test writes its own files");
-    fs::set_permissions(root.join(path), Permissions::from_mode(mode)).expect("and owns them");
+    fs::write(root.join(path), text).expect("write the file");
+    fs::set_permissions(root.join(path), Permissions::from_mode(mode)).expect("set permissions");
 }
 
 fn packed(root: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    pack(root, &|_, _| true, &mut archive, drop).expect("it is a release");
+    pack(root, &|_, _| true, &mut archive, drop).expect("pack");
     archive
 }
 
@@ -224,7 +224,7 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        let content = hex(&Sha256::digest(fs::read(&serve).expect("it is staged")).into());
+        let content = hex(&Sha256::digest(fs::read(&serve).expect("release is staged")).into());
         let copy = self.releases().join(".originals/files").join(content);
         let kept = async {
             while !copy.exists() {
@@ -234,9 +234,9 @@ impl Fixture for TestStore {
         tokio::time::timeout(Duration::from_secs(30), kept)
             .await
             .expect("a copy is kept after it was staged");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("it is staged");
-        fs::write(&serve, "something else").expect("it is staged");
-        fs::remove_file(copy).expect("it was there");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release is staged");
+        fs::write(&serve, "something else").expect("release is staged");
+        fs::remove_file(copy).expect("remove the repair copy");
     }
 }
 
@@ -246,7 +246,7 @@ async fn obeys_the_contract() {
 }
 
 #[tokio::test]
-async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that() {
+async fn archive_stages_like_its_source_directory() {
     let fixture = TestStore::new();
     let root = fixture.release();
     fs::create_dir_all(root.join("share/empty")).unwrap();
@@ -255,8 +255,8 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     let source = fixture.origin.put(packed(&root));
     let release = fixture.resolve(&source).await;
     assert_eq!(release.id, fixture.resolve(root.to_str().unwrap()).await.id);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let copy = fixture.store.verify(&release.id).await.expect("it is whole");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    let copy = fixture.store.verify(&release.id).await.expect("verify");
     for (path, expected) in
         [("", 0o555), ("bin/serve", 0o555), ("noise", 0o444), ("share/empty", 0o555), ("share/key", 0o400)]
     {
@@ -271,14 +271,14 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     assert_eq!(fixture.resolve(&source).await, release);
     assert_eq!(fixture.origin.lock().offsets, [0, 0]);
     fixture.origin.lock().archives.insert(source.clone(), Bytes::from_static(b"half"));
-    let said = fixture.refusal(&source).await;
-    assert!(said.starts_with("it has 4 bytes, expected "), "{said}");
+    let error = fixture.refusal(&source).await;
+    assert!(error.starts_with("it has 4 bytes, expected "), "{error}");
     fixture.origin.lock().archives.clear();
     assert_eq!(fixture.refusal(&source).await, "it answered 404", "no other host could fetch it");
 }
 
 #[tokio::test]
-async fn what_is_cut_off_is_read_on_and_not_begun_again() {
+async fn interrupted_download_resumes() {
     for (no_ranges, no_length) in [(false, false), (true, false), (false, true)] {
         let fixture = TestStore::new();
         let source = fixture.origin.put(packed(&fixture.release()));
@@ -288,23 +288,23 @@ async fn what_is_cut_off_is_read_on_and_not_begun_again() {
         let release = fixture.resolve(&source).await;
         let second = if no_ranges { 3000 } else { 5500 };
         assert_eq!(fixture.origin.lock().offsets, [0, 2500, second], "{no_ranges} {no_length}");
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
     }
 }
 
 #[tokio::test]
-async fn what_was_replaced_meanwhile_is_not_read_on() {
+async fn replacement_during_download_is_rejected() {
     let fixture = TestStore::new();
     let source = fixture.origin.put(packed(&fixture.release()));
     fixture.origin.lock().replacement = Some(packed(&fixture.release()).into());
     fixture.origin.lock().cuts = [2500].into();
-    let said = fixture.refusal(&source).await;
-    assert!(said.contains("replaced during the download"), "{said}");
+    let error = fixture.refusal(&source).await;
+    assert!(error.contains("replaced during the download"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
 }
 
 #[tokio::test]
-async fn who_does_not_wait_is_told_how_far_it_is_and_finds_it_later() {
+async fn prepare_reports_progress_and_keeps_downloading() {
     let fixture = TestStore::new();
     let source = fixture.origin.put(packed(&fixture.release()));
     assert_eq!(
@@ -317,14 +317,14 @@ async fn who_does_not_wait_is_told_how_far_it_is_and_finds_it_later() {
     fixture.origin.lock().is_stalled = false;
     while fixture.store.prepare(&source, Duration::from_millis(20)).await.unwrap().is_some() {}
     fixture.resolve(&source).await;
-    assert_eq!(fixture.origin.lock().offsets, [0], "it went on by itself");
+    assert_eq!(fixture.origin.lock().offsets, [0], "the download continued in the background");
 }
 
 #[tokio::test]
-async fn a_full_disk_is_found_before_anything_is_unpacked() {
+async fn full_disk_is_detected_before_unpacking() {
     let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() });
     let source = fixture.origin.put(packed(&fixture.release()));
-    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else { panic!("it has room") };
+    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else { panic!("expected a full disk") };
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(Chain(&fault).to_string().contains("of free space, "), "{}", Chain(&fault));
     assert_eq!(fixture.unfinished(), [""; 0]);

@@ -8,9 +8,9 @@ type Change = fn(&Path);
 const DAMAGE: [(&str, Change); 7] = [
     ("content", |root| fs::write(root.join("data"), "x").unwrap()),
     ("a longer file", |root| fs::write(root.join("bin/serve"), "x".repeat(300_000)).unwrap()),
-    ("a bit of mode", |root| write(root, "data", "data", 0o755)),
-    ("a file less", |root| fs::remove_file(root.join("data")).unwrap()),
-    ("a folder less", |root| fs::remove_dir_all(root.join("bin")).unwrap()),
+    ("a changed mode", |root| write(root, "data", "data", 0o755)),
+    ("a deleted file", |root| fs::remove_file(root.join("data")).unwrap()),
+    ("a deleted folder", |root| fs::remove_dir_all(root.join("bin")).unwrap()),
     ("a link elsewhere", |root| {
         fs::remove_file(root.join("link")).unwrap();
         symlink("bin/serve", root.join("link")).unwrap();
@@ -40,27 +40,27 @@ fn make_writable(copy: &Path) {
 }
 
 #[tokio::test]
-async fn what_was_changed_is_put_back_though_the_source_is_gone() {
-    for (what, damage) in DAMAGE {
+async fn modified_files_are_restored_without_source() {
+    for (case, damage) in DAMAGE {
         let fixture = TestStore::new().await;
         let (release, copy) = fixture.staged(&with_data(&fixture)).await;
         make_writable(&copy);
         damage(&copy);
-        assert_eq!(fixture.begin(&release).await, copy, "{what}");
+        assert_eq!(fixture.begin(&release).await, copy, "{case}");
         fs::remove_dir_all(copy.join("sbin")).ok();
-        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{what}: it is what was staged");
-        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{what} left something");
+        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{case}: it is what was staged");
+        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{case} left something");
     }
 }
 
 #[tokio::test]
-async fn what_a_service_wrote_over_a_staged_file_is_moved_aside() {
+async fn overwritten_file_is_moved_aside() {
     let fixture = TestStore::new().await;
     let (release, copy) = fixture.staged(&with_data(&fixture)).await;
     for text in ["all that the shop has sold", "and since"] {
         make_writable(&copy);
         fs::write(copy.join("data"), text).unwrap();
-        fixture.store.verify(&release.id).await.expect("it can be put back");
+        fixture.store.verify(&release.id).await.expect("repairable");
         assert_eq!(fs::read_to_string(copy.join("data")).unwrap(), text, "the service may be running");
         fixture.begin(&release).await;
         let aside = fixture.releases().join(".originals/changed").join(release.id.as_str());
@@ -72,42 +72,42 @@ async fn what_a_service_wrote_over_a_staged_file_is_moved_aside() {
 }
 
 #[tokio::test]
-async fn without_a_copy_every_damage_is_found_and_nothing_is_removed_before_there_is_another() {
-    for (what, damage) in DAMAGE {
+async fn damage_without_repair_copy_requires_restaging() {
+    for (case, damage) in DAMAGE {
         let fixture = TestStore::new().await;
         let root = with_data(&fixture);
         let release = fixture.resolve(&root).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-        let copy = fixture.store.verify(&release.id).await.expect("it is whole");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        let copy = fixture.store.verify(&release.id).await.expect("verify");
         make_writable(&copy);
-        fixture.store.verify(&release.id).await.expect("permission to write is no content");
+        fixture.store.verify(&release.id).await.expect("write permission is ignored");
         fixture.delete_copies();
         damage(&copy);
         fs::write(copy.join("uploaded"), "by a user").unwrap();
-        let fault = fixture.store.verify(&release.id).await.expect_err(what);
-        assert_eq!(fault.kind, FaultKind::Permanent, "{what}");
-        let words = Chain(&fault).to_string();
-        assert!(words.contains("was changed after it was staged: "), "{what}: {words}");
+        let fault = fixture.store.verify(&release.id).await.expect_err(case);
+        assert_eq!(fault.kind, FaultKind::Permanent, "{case}");
+        let message = Chain(&fault).to_string();
+        assert!(message.contains("was changed after it was staged: "), "{case}: {message}");
         let staged = fixture.store.staged().await.expect("the folder can be listed");
-        assert!(!staged.contains(&release.id), "{what}: whoever needs it stages it again");
+        assert!(!staged.contains(&release.id), "{case}: still listed as staged");
 
         let hidden = root.with_extension("hidden");
         fs::rename(&root, &hidden).unwrap();
-        let fault = fixture.store.stage(&release, &Progress::ignored()).await.expect_err(what);
-        let words = Chain(&fault).to_string();
-        assert!(words.contains("it cannot be staged again: there is no directory"), "{what}: {words}");
-        assert!(copy.join("uploaded").exists(), "{what}: the only copy was removed");
+        let fault = fixture.store.stage(&release, &Progress::ignored()).await.expect_err(case);
+        let message = Chain(&fault).to_string();
+        assert!(message.contains("it cannot be staged again: there is no directory"), "{case}: {message}");
+        assert!(copy.join("uploaded").exists(), "{case}: the only copy was removed");
 
         fs::rename(&hidden, &root).unwrap();
-        fixture.store.stage(&release, &Progress::ignored()).await.expect(what);
+        fixture.store.stage(&release, &Progress::ignored()).await.expect(case);
         fixture.begin(&release).await;
-        assert!(copy.join("uploaded").exists(), "{what}: what was added is nobody's to remove");
-        assert!(fixture.store.staged().await.unwrap().contains(&release.id), "{what}");
+        assert!(copy.join("uploaded").exists(), "{case}: an added file was removed");
+        assert!(fixture.store.staged().await.unwrap().contains(&release.id), "{case}");
     }
 }
 
 #[test]
-fn a_file_that_changes_between_looking_and_reading_is_noticed() {
+fn change_between_scan_and_read_is_detected() {
     let changes: [(&str, Change); 5] = [
         ("longer", |file| fs::write(file, "longer than before").unwrap()),
         ("shorter", |file| fs::write(file, "s").unwrap()),
@@ -123,25 +123,25 @@ fn a_file_that_changes_between_looking_and_reading_is_noticed() {
             rustix::fs::mknodat(rustix::fs::CWD, file, fifo, mode, 0).unwrap();
         }),
     ];
-    for (what, change) in changes {
+    for (case, change) in changes {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "file", "content", 0o644);
         let entries = read::scan(folder.path(), &Limits::default()).expect("it is readable");
         change(&folder.path().join("file"));
-        let trouble = read::list(folder.path(), &entries).expect_err(what);
-        assert!(matches!(trouble, StoreError::ChangedDuringRead(_)), "{what}: {trouble:?}");
-        assert_eq!(trouble.kind(), FaultKind::Transient, "{what}");
+        let error = read::list(folder.path(), &entries).expect_err(case);
+        assert!(matches!(error, StoreError::ChangedDuringRead(_)), "{case}: {error:?}");
+        assert_eq!(error.kind(), FaultKind::Transient, "{case}");
     }
 }
 
 #[tokio::test]
-async fn copies_leave_services_their_share_of_the_disk() {
+async fn repair_copies_respect_free_space_limit() {
     for (copies_leave_percent, kept) in [(0, 1), (100, 0)] {
         let fixture = TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
         let (release, _) = fixture.staged(&fixture.release()).await;
         let copies = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
         assert_eq!(copies(), kept, "bin/serve, where there is room");
-        fixture.store.collect(&[release.id].into()).await.expect("it is tidied up");
+        fixture.store.collect(&[release.id].into()).await.expect("collect");
         assert_eq!(copies(), kept);
     }
 }

@@ -7,7 +7,7 @@ use model::ServiceName;
 use super::*;
 
 #[tokio::test]
-async fn what_a_service_adds_to_its_release_does_no_harm() {
+async fn files_added_by_service_are_kept() {
     let fixture = TestStore::new().await;
     let (release, copy) = fixture.staged(&fixture.release()).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
@@ -21,11 +21,11 @@ async fn what_a_service_adds_to_its_release_does_no_harm() {
     assert_eq!(fixture.store.verify(&release.id).await.expect("all that was staged is there"), copy);
     fixture.store.stage(&release, &Progress::ignored()).await.expect("nothing has to be fetched");
     assert!(fixture.store.staged().await.unwrap().contains(&release.id));
-    assert_eq!(names(&copy), before, "what was added is the service's own");
+    assert_eq!(names(&copy), before, "added files are kept");
 }
 
 #[tokio::test]
-async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_then_on() {
+async fn release_staged_by_older_agent_is_repairable() {
     let fixture = TestStore::new().await;
     let (release, copy) = fixture.staged(&fixture.release()).await;
     fs::remove_dir_all(fixture.releases().join(".originals")).unwrap();
@@ -34,7 +34,7 @@ async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(copy.join("__pycache__")).unwrap();
     write(&copy, "__pycache__/shop.pyc", "compiled", 0o644);
-    store.verify(&release.id).await.expect("what can be written to was added");
+    store.verify(&release.id).await.expect("writable files count as added");
     store.collect(&BTreeSet::new()).await.expect("after a change");
     fs::set_permissions(copy.join("bin"), Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("bin/serve")).unwrap();
@@ -43,7 +43,7 @@ async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_
 }
 
 #[tokio::test]
-async fn what_only_removed_releases_needed_is_removed() {
+async fn collect_removes_unused_repair_copies() {
     let fixture = TestStore::new().await;
     let files = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
     for _ in 0..KEEP + 2 {
@@ -54,13 +54,13 @@ async fn what_only_removed_releases_needed_is_removed() {
     assert_eq!(files(), KEEP);
     fixture.delete_copies();
     fixture.store.collect(&BTreeSet::new()).await.expect("collecting");
-    assert_eq!(files(), KEEP, "what was given up for want of room is copied again");
+    assert_eq!(files(), KEEP, "deleted repair copies are recreated");
     assert_eq!(fs::read_dir(fixture.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
 
 /// The id must match the one that the first version computed. Otherwise the release's migration would run again.
 #[tokio::test]
-async fn an_id_is_the_one_that_was_released() {
+async fn id_matches_first_released_version() {
     let fixture = TestStore::new().await;
     let root = fixture.folder.path().join("r");
     for folder in ["bin", "public/empty", "a"] {
@@ -81,7 +81,7 @@ async fn an_id_is_the_one_that_was_released() {
 }
 
 #[tokio::test]
-async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
+async fn absolute_link_is_staged_unchanged() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     let uploads = fixture.folder.path().join("uploads");
@@ -89,10 +89,10 @@ async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
     symlink(&uploads, root.join("uploads")).unwrap();
     let release = fixture.resolve(&root).await;
     fs::remove_dir(&uploads).unwrap();
-    let (_, words) = fixture.stage_fault(&release).await;
+    let (_, message) = fixture.stage_fault(&release).await;
     assert!(
-        words.contains("uploads is a link to ") && words.contains("which is not on this host"),
-        "{words}"
+        message.contains("uploads is a link to ") && message.contains("which is not on this host"),
+        "{message}"
     );
     fs::create_dir(&uploads).unwrap();
     let (_, copy) = fixture.staged(&root).await;
@@ -100,7 +100,7 @@ async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
 }
 
 #[tokio::test]
-async fn whoever_has_seen_a_page_of_another_release_is_sent_the_present_one() {
+async fn mtimes_increase_on_every_release_switch() {
     let fixture = TestStore::new().await;
     let web: ServiceName = "web".parse().unwrap();
     let api: ServiceName = "api".parse().unwrap();
@@ -109,14 +109,14 @@ async fn whoever_has_seen_a_page_of_another_release_is_sent_the_present_one() {
     let time = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();
     let mut last = i64::MIN;
     for (release, copy) in [(&good, &good_copy), (&bad, &bad_copy), (&good, &good_copy)] {
-        fixture.store.begin(&release.id, &web, None).await.expect("it is dated");
+        fixture.store.begin(&release.id, &web, None).await.expect("begin");
         assert!(last < time(copy), "{} after {last}", time(copy));
         last = time(copy);
     }
     fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
-    assert_eq!(time(&good_copy), last, "what caches have is still good");
+    assert_eq!(time(&good_copy), last, "a restart keeps HTTP caches valid");
     fixture.store.begin(&bad.id, &api, None).await.expect("another service runs it");
     fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
     assert_eq!(time(&good_copy), last, "services do not disturb each other");
-    fixture.store.verify(&good.id).await.expect("times are no content");
+    fixture.store.verify(&good.id).await.expect("timestamps are ignored");
 }

@@ -8,15 +8,15 @@ use super::*;
 
 const WWW: u32 = 3_999_001;
 const API: u32 = 3_999_002;
-const STRANGER: u32 = 3_999_003;
+const OTHER_USER: u32 = 3_999_003;
 
 fn may_read(user: u32, path: &Path) -> bool {
     let mut cat = Command::new("cat");
-    cat.arg(path).uid(user).gid(user).output().expect("cat is everywhere").status.success()
+    cat.arg(path).uid(user).gid(user).output().expect("run cat").status.success()
 }
 
 fn service(name: &str) -> ServiceName {
-    name.parse().expect("the test's own name")
+    name.parse().expect("a valid name")
 }
 
 /// Stages a release with a private file, directory and executable, and one public file.
@@ -36,7 +36,7 @@ const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else() {
+async fn only_service_users_can_read_private_files() {
     let fixture = TestStore::new().await;
     let (release, copy) = with_secrets(&fixture).await;
     assert_eq!(
@@ -47,7 +47,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
         return eprintln!("skipped: it needs root");
     }
     let check = |readers: &[u32], when: &str| {
-        for user in [WWW, API, STRANGER] {
+        for user in [WWW, API, OTHER_USER] {
             for path in SECRETS {
                 assert_eq!(
                     may_read(user, &copy.join(path)),
@@ -60,7 +60,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
     };
     check(&[], "before any service uses it");
     let grant_access = async |name, user| {
-        fixture.store.grant_access(&release.id, &service(name), user).await.expect("it is lent");
+        fixture.store.grant_access(&release.id, &service(name), user).await.expect("grant access");
     };
     grant_access("web", Some(WWW)).await;
     check(&[WWW], "when one does");
@@ -74,7 +74,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
 }
 
 #[tokio::test]
-async fn what_is_put_back_is_as_private_as_it_was() {
+async fn restored_files_stay_private() {
     let fixture = TestStore::new().await;
     let (release, copy) = with_secrets(&fixture).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();

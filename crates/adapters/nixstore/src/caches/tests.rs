@@ -22,7 +22,7 @@ fn store(folder: &Path, arms: &str) -> (Store, String) {
 }
 
 #[tokio::test]
-async fn the_format_of_path_infos_is_asked_for_where_nix_knows_formats() {
+async fn json_format_flag_is_used_when_supported() {
     const LISTING: &str = r#"*"store ls"*) echo '{"entries":{"bin":{"type":"directory","entries":{"serve":{"type":"symlink"}}}}}' ;;"#;
     for (version, answer) in [
         (
@@ -30,7 +30,7 @@ async fn the_format_of_path_infos_is_asked_for_where_nix_knows_formats() {
             "*--json-format*) echo \"error: unrecognised flag '--json-format'\" >&2; exit 1 ;;\n*path-info*) INFO ;;",
         ),
         (
-            "to come",
+            "future versions",
             "*--json-format\\ 1*) INFO ;;\n*path-info*) echo 'error: --json needs --json-format' >&2; exit 1 ;;",
         ),
     ] {
@@ -46,18 +46,18 @@ async fn the_format_of_path_infos_is_asked_for_where_nix_knows_formats() {
 }
 
 #[tokio::test]
-async fn a_cache_that_keeps_no_listing_and_does_not_send_all_is_told_with_what_would_help() {
+async fn missing_listing_error_suggests_a_fix() {
     let folder = tempfile::tempdir().unwrap();
     let (store, path) =
         store(folder.path(), "*path-info*) INFO ;;\n*\"store ls\"*) kill -9 $$ ;;\n*) exit 1 ;;");
-    let Err(NotARelease::Fault(fault)) = store.resolve(&path).await else { panic!("it is no fault") };
+    let Err(NotARelease::Fault(fault)) = store.resolve(&path).await else { panic!("expected a fault") };
     let text = Chain(&fault).to_string();
     assert!(text.contains("https://cache.invalid, which has no listing for it"), "{text}");
     assert!(text.contains("write-nar-listing=true") && text.contains("signal: 9"), "{text}");
 }
 
 #[tokio::test]
-async fn two_pushes_at_once_do_not_fetch_listings_into_the_same_folder() {
+async fn concurrent_pushes_use_separate_listing_folders() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path().display();
     let fetch = format!(

@@ -9,7 +9,7 @@ fn key(name: &str) -> Settings {
 }
 
 #[test]
-fn what_a_cache_has_is_read_from_lists_and_maps_of_all_versions() {
+fn path_info_parses_list_and_map_formats() {
     let here = Info { signed_by: vec!["lab-1".into()], content_addressed: false };
     let old = r#"[{"path":"/s/a","valid":false},
         {"path":"/s/b","narHash":"sha256-x","narSize":8,"references":[],"signatures":["lab-1:sig=="]}]"#;
@@ -27,7 +27,7 @@ fn what_a_cache_has_is_read_from_lists_and_maps_of_all_versions() {
 }
 
 #[test]
-fn who_is_trusted() {
+fn trust_depends_on_keys_and_cache_settings() {
     let signed = Info { signed_by: vec!["other".into(), "lab-1".into()], content_addressed: false };
     assert!(key("lab-1").trusts("file:///c", &signed));
     assert!(!key("lab").trusts("file:///c", &signed));
@@ -40,7 +40,7 @@ fn who_is_trusted() {
 }
 
 #[test]
-fn settings_are_lists_or_texts() {
+fn settings_parse_lists_and_strings() {
     let list = r#"{"substituters":{"value":["a","b"]},"trusted-public-keys":{"value":["k:1"]},"require-sigs":{"value":true}}"#;
     let text = r#"{"substituters":{"value":"a b"},"trusted-public-keys":{"value":"k:1"}}"#;
     let expected =
@@ -52,15 +52,15 @@ fn settings_are_lists_or_texts() {
 }
 
 #[test]
-fn a_plan_is_read_from_what_nix_says() {
-    let said = "these 2 paths will be fetched (1.00 MiB download, 8.00 MiB unpacked):
+fn plan_parses_dry_run_output() {
+    let output = "these 2 paths will be fetched (1.00 MiB download, 8.00 MiB unpacked):
   /nix/store/a
   /nix/store/b
 don't know how to build these paths:
   /nix/store/c
 warning: something
   /nix/store/d";
-    let plan = Plan::read(&lines(said));
+    let plan = Plan::read(&lines(output));
     assert_eq!(plan.fetched, ["/nix/store/a", "/nix/store/b"]);
     assert_eq!(plan.unknown, ["/nix/store/c"]);
     assert!((8 << 20..9 << 20).contains(&plan.unpacked_bytes), "{}", plan.unpacked_bytes);
@@ -72,13 +72,13 @@ warning: something
 }
 
 #[test]
-fn caches_that_gave_no_answer_are_left_out() {
-    let said =
+fn unreachable_caches_are_excluded() {
+    let output =
         "warning: error: unable to download 'http://a:1/nix-cache-info': Timeout (28); retrying in 3 ms
 warning: unable to download 'http://b:1/x/nix-cache-info': Timeout (28)
 this path will be fetched (0.00 MiB download, 0.00 MiB unpacked):
   /nix/store/a";
-    let plan = Plan::read(&lines(said));
+    let plan = Plan::read(&lines(output));
     assert_eq!(
         (plan.unreachable.as_slice(), plan.fetched.len()),
         (&["http://b:1/x/nix-cache-info".to_owned()][..], 1)
@@ -88,16 +88,16 @@ this path will be fetched (0.00 MiB download, 0.00 MiB unpacked):
 }
 
 #[test]
-fn a_silent_cache_is_known_by_the_address_that_nix_says() {
+fn unreachable_cache_matches_rewritten_url() {
     // URL formats from Nix's source: 2.35 omits credentials, and 2.33 and later resolve `s3://` URLs.
-    for (cache, said) in [
+    for (cache, output) in [
         ("https://me:secret@a/x?priority=3", "https://a/x/nix-cache-info"),
         ("https://me:secret@a/x", "https://me:secret@a/x/nix-cache-info"),
         ("s3://mine?region=eu-central-1", "https://mine.s3.eu-central-1.amazonaws.com/nix-cache-info"),
         ("s3://mine?endpoint=b:9000&scheme=http", "http://b:9000/mine/nix-cache-info"),
         ("s3://mine", "s3://mine/nix-cache-info"),
     ] {
-        let plan = Plan { unreachable: vec![said.to_owned()], ..Plan::default() };
+        let plan = Plan { unreachable: vec![output.to_owned()], ..Plan::default() };
         let others = ["https://a/xy", "https://b.example/x", "s3://min", "s3://other"].map(str::to_owned);
         assert_eq!(plan.reachable_caches(&[&[cache.to_owned()][..], &others].concat()), others, "{cache}");
     }

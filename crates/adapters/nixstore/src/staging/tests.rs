@@ -11,14 +11,14 @@ use crate::{
 };
 
 /// A store with one release. The fake runs the given shell code for `--verify-path`.
-fn store(folder: &Path, about_it: &str) -> (Store, Release) {
+fn store(folder: &Path, verify_script: &str) -> (Store, Release) {
     let path = folder.join("nix/store").join(NAME);
     fs::create_dir_all(path.join("bin")).unwrap();
     fs::write(path.join("bin/serve"), "").unwrap();
     fake_nix::make_executable(&path.join("bin/serve"));
     let source = path.display().to_string();
     let arms = format!(
-        "*--requisites*) echo {source} ;;\n*--add-root*) ln -sfn {source} {}/roots/{NAME} ;;\n*--verify-path*) {about_it} ;;",
+        "*--requisites*) echo {source} ;;\n*--add-root*) ln -sfn {source} {}/roots/{NAME} ;;\n*--verify-path*) {verify_script} ;;",
         folder.display(),
     );
     let release = Release {
@@ -33,22 +33,22 @@ fn store(folder: &Path, about_it: &str) -> (Store, Release) {
 }
 
 #[tokio::test]
-async fn a_cache_that_is_down_does_not_end_the_search() {
+async fn fetch_enables_fallback_without_building() {
     let folder = tempfile::tempdir().unwrap();
     let (store, release) = store(folder.path(), "true");
-    store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let asked = fake_nix::invocations(folder.path());
-    let fetches: Vec<&str> = asked.lines().filter(|line| line.contains("--realise")).collect();
-    assert!(!fetches.is_empty(), "{asked}");
+    store.stage(&release, &Progress::ignored()).await.expect("stage");
+    let invocations = fake_nix::invocations(folder.path());
+    let fetches: Vec<&str> = invocations.lines().filter(|line| line.contains("--realise")).collect();
+    assert!(!fetches.is_empty(), "{invocations}");
     for fetch in fetches {
         assert!(fetch.contains("--option fallback true") && fetch.contains("--option max-jobs 0"), "{fetch}");
     }
 }
 
 #[tokio::test]
-async fn only_a_path_that_nix_names_as_changed_is_damaged() {
+async fn only_reported_modification_counts_as_damage() {
     let changed = format!("echo \"path '/s/{NAME}' was modified! expected hash 'a', got 'b'\" >&2");
-    for (about_it, kind) in [
+    for (verify_script, kind) in [
         (format!("{changed}; exit 1"), FaultKind::Permanent),
         // Nix aborted before it had verified all paths.
         (
@@ -64,19 +64,19 @@ async fn only_a_path_that_nix_names_as_changed_is_damaged() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         let (store, release) =
-            store(folder.path(), &format!("[ ! -e {}/later ] || {{ {about_it}; }}", folder.path().display()));
-        store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+            store(folder.path(), &format!("[ ! -e {}/later ] || {{ {verify_script}; }}", folder.path().display()));
+        store.stage(&release, &Progress::ignored()).await.expect("stage");
         fs::write(folder.path().join("later"), "").unwrap();
-        let fault = store.verify(&release.id).await.expect_err(&about_it);
-        assert_eq!(fault.kind, kind, "{about_it}: {fault:?}");
+        let fault = store.verify(&release.id).await.expect_err(&verify_script);
+        assert_eq!(fault.kind, kind, "{verify_script}: {fault:?}");
         let staged = store.staged().await.unwrap().contains(&release.id);
-        assert_eq!(staged, kind == FaultKind::Transient, "{about_it}");
+        assert_eq!(staged, kind == FaultKind::Transient, "{verify_script}");
     }
 }
 
 /// Since Nix 2.22, the daemon warns about every ignored setting, even if it is unrelated to the failure.
 #[tokio::test]
-async fn only_caches_and_keys_that_were_refused_are_told_as_such() {
+async fn only_relevant_ignored_settings_are_blamed() {
     let warning = |setting: &str| {
         format!(
             "echo \"warning: ignoring the client-specified setting '{setting}', because it is a restricted setting and you are not a trusted user\" >&2"

@@ -19,7 +19,7 @@ pub(crate) enum Behaviour {
     /// Serves `nix-cache-info`, and returns 403 for everything else.
     Denies(PathBuf),
     /// Accepts connections but never responds.
-    Dark,
+    Unresponsive,
     /// Hangs after sending `after` bytes of a large file.
     Stalls { folder: PathBuf, after: usize },
     /// Sends large files at `step` bytes per 20 ms.
@@ -31,7 +31,7 @@ pub(crate) enum Behaviour {
 pub(crate) struct Cache {
     pub(crate) address: String,
     /// The number of accepted connections.
-    pub(crate) asked: Arc<AtomicUsize>,
+    pub(crate) connections: Arc<AtomicUsize>,
     /// The number of body bytes sent.
     pub(crate) sent: Arc<AtomicUsize>,
     /// While set, new connections are closed immediately.
@@ -46,12 +46,12 @@ pub(crate) fn start(behaviour: Behaviour) -> String {
 /// Starts a cache and returns its handle.
 pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    let address = format!("http://{}", listener.local_addr().expect("it is bound"));
+    let address = format!("http://{}", listener.local_addr().expect("local address"));
     let cache = Cache { address, ..Cache::default() };
     let watched = cache.clone();
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            cache.asked.fetch_add(1, Relaxed);
+            cache.connections.fetch_add(1, Relaxed);
             if !cache.is_down.load(Relaxed) {
                 let behaviour = behaviour.clone();
                 let cache = cache.clone();
@@ -65,7 +65,7 @@ pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
 /// The URL of a closed port.
 pub(crate) fn closed() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    format!("http://{}", listener.local_addr().expect("it is bound"))
+    format!("http://{}", listener.local_addr().expect("local address"))
 }
 
 fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
@@ -74,7 +74,7 @@ fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
     let mut reader = BufReader::new(stream.try_clone().expect("a second handle"));
     while let Some((method, path)) = request(&mut reader) {
         let folder = match behaviour {
-            Behaviour::Dark => hang(),
+            Behaviour::Unresponsive => hang(),
             Behaviour::Denies(_) if path != "/nix-cache-info" => {
                 let _ = stream.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n");
                 continue;

@@ -7,12 +7,12 @@ use nixstore::Store;
 use ports::store::contract::{self, Fixture};
 
 use crate::{
-    nixery::{self, Nixery, Recipe},
+    test_nix::{self, TestNix, Recipe},
     world::{self, KEEP},
 };
 
 struct TestStore {
-    nixery: Nixery,
+    nix: TestNix,
     store: Store,
 }
 
@@ -26,27 +26,27 @@ impl Fixture for TestStore {
     }
     async fn add(&self, migrates: bool) -> String {
         let migrate = if migrates { "true" } else { "" };
-        self.nixery.offer(&Recipe { migrate: migrate.into(), ..Recipe::default() })
+        self.nix.offer(&Recipe { migrate: migrate.into(), ..Recipe::default() })
     }
     async fn not_a_release(&self) -> String {
-        let folder = self.nixery.path("empty");
-        fs::create_dir_all(&folder).expect("the test's own directory");
-        let path = self.nixery.run("nix-store", &["--add", folder.to_str().expect("its own path")]);
-        self.nixery.publish(&path);
+        let folder = self.nix.path("empty");
+        fs::create_dir_all(&folder).expect("create the directory");
+        let path = self.nix.run("nix-store", &["--add", folder.to_str().expect("a UTF-8 path")]);
+        self.nix.publish(&path);
         path
     }
     async fn withdraw(&self, source: &str) {
-        let info = format!("cache/{}.narinfo", nixery::hash(source));
-        fs::remove_file(self.nixery.path(&info)).expect("it was offered");
+        let info = format!("cache/{}.narinfo", test_nix::hash(source));
+        fs::remove_file(self.nix.path(&info)).expect("it was offered");
     }
     async fn tamper(&self, release: &ReleaseId) {
-        self.nixery.tamper(&format!("{}/{release}", self.nixery.store_dir().display()));
+        self.nix.tamper(&format!("{}/{release}", self.nix.store_dir().display()));
     }
 }
 
 #[tokio::test]
 async fn obeys_the_contract() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    contract::check(&TestStore { nixery, store }).await;
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    contract::check(&TestStore { nix, store }).await;
 }

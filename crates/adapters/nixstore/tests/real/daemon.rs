@@ -13,7 +13,7 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
     caches::{self, Behaviour},
-    nixery::{self, Nixery, Recipe},
+    test_nix::{self, TestNix, Recipe},
     staging::{related, staged},
     world,
 };
@@ -30,9 +30,9 @@ impl Drop for Daemon {
 
 /// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all tests share the
 /// process environment. The daemon and its clients use the test's `nix.conf`.
-pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
-    let socket = nixery.path("nix/var/nix/daemon-socket/socket");
-    let mut daemon = nixery.command("nix-daemon");
+pub(crate) fn through_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) {
+    let socket = nix.path("nix/var/nix/daemon-socket/socket");
+    let mut daemon = nix.command("nix-daemon");
     daemon.args(["--option", "trusted-users", trusted]);
     let daemon = Daemon(daemon.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("nix-daemon"));
     let deadline = Instant::now() + Duration::from_secs(30);
@@ -40,10 +40,10 @@ pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options
         assert!(Instant::now() < deadline, "deadline has elapsed: waited 30 s for the daemon's socket");
         std::thread::sleep(Duration::from_millis(10));
     }
-    let bin = nixery.path("bin");
+    let bin = nix.path("bin");
     fs::create_dir_all(&bin).unwrap();
     for program in ["nix", "nix-store"] {
-        let conf = nixery.path("etc");
+        let conf = nix.path("etc");
         let script = format!(
             "#!/bin/sh\nNIX_CONF_DIR={} NIX_REMOTE=daemon exec /usr/bin/env {program} \"$@\"\n",
             conf.display()
@@ -51,39 +51,39 @@ pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options
         fs::write(bin.join(program), script).unwrap();
         fs::set_permissions(bin.join(program), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     }
-    (daemon, Options { nix_bin: Some(bin), ..world::options(nixery) })
+    (daemon, Options { nix_bin: Some(bin), ..world::options(nix) })
 }
 
 #[tokio::test]
-async fn all_of_it_works_through_a_daemon() {
-    let nixery = Nixery::new();
-    let (shared, one, two) = related(&nixery);
-    let (_daemon, options) = through_daemon(&nixery, "*");
+async fn store_works_through_daemon() {
+    let nix = TestNix::new();
+    let (shared, one, two) = related(&nix);
+    let (_daemon, options) = through_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
     let first = staged(&store, &one).await;
     let second = staged(&store, &two).await;
-    nixery.run("nix-store", &["--gc"]);
+    nix.run("nix-store", &["--gc"]);
     store.verify(&first.id).await.expect("it is pinned");
-    nixery.tamper(&shared);
-    store.verify(&first.id).await.expect_err("what it needs was changed");
+    nix.tamper(&shared);
+    store.verify(&first.id).await.expect_err("modified dependency");
     store.stage(&second, &Progress::ignored()).await.expect("it is fetched again");
-    store.verify(&first.id).await.expect("it is whole");
+    store.verify(&first.id).await.expect("verify");
     for _ in 0..world::KEEP {
-        staged(&store, &nixery.offer(&Recipe::default())).await;
+        staged(&store, &nix.offer(&Recipe::default())).await;
     }
     let removed = store.collect(&BTreeSet::new()).await.unwrap();
     assert_eq!(removed, [first.id, second.id]);
-    assert!(!nixery.is_valid(&one) && !nixery.is_valid(&shared));
-    let none = format!("{}/00000000000000000000000000000000-none", nixery.store_dir().display());
-    let text = format!("{:?}", store.resolve(&none).await.expect_err("it is nowhere"));
+    assert!(!nix.is_valid(&one) && !nix.is_valid(&shared));
+    let none = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
+    let text = format!("{:?}", store.resolve(&none).await.expect_err("unknown path"));
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 }
 
 /// Simulates a non-root agent that takes its caches and keys from `nix.conf`.
-fn untrusted(nixery: &Nixery, cache: &str) -> (Daemon, Store) {
-    let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nixery.key);
-    fs::write(nixery.path("etc/nix.conf"), conf).unwrap();
-    let (daemon, options) = through_daemon(nixery, "nobody");
+fn untrusted(nix: &TestNix, cache: &str) -> (Daemon, Store) {
+    let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nix.key);
+    fs::write(nix.path("etc/nix.conf"), conf).unwrap();
+    let (daemon, options) = through_daemon(nix, "nobody");
     let options = Options { substituters: None, trusted_public_keys: None, ..options };
     (daemon, Store::open(options).unwrap())
 }
@@ -96,14 +96,14 @@ async fn fault(store: &Store, release: &Release) -> String {
 }
 
 #[tokio::test]
-async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
-    let nixery = Nixery::new();
-    let cache = caches::start(Behaviour::Serves(nixery.path("cache")));
-    let (_daemon, store) = untrusted(&nixery, &cache);
-    let path = nixery.offer(&Recipe::default());
+async fn untrusted_user_gets_accurate_cache_errors() {
+    let nix = TestNix::new();
+    let cache = caches::start(Behaviour::Serves(nix.path("cache")));
+    let (_daemon, store) = untrusted(&nix, &cache);
+    let path = nix.offer(&Recipe::default());
     let release = store.resolve(&path).await.expect("it is in the cache");
-    let info = nixery.path(&format!("cache/{}.narinfo", nixery::hash(&path)));
-    let aside = nixery.path("aside");
+    let info = nix.path(&format!("cache/{}.narinfo", test_nix::hash(&path)));
+    let aside = nix.path("aside");
     fs::rename(&info, &aside).unwrap();
     let text = fault(&store, &release).await;
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
@@ -115,30 +115,30 @@ async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
         text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
         "{text}"
     );
-    staged(&store, &nixery.offer(&Recipe::default())).await;
+    staged(&store, &nix.offer(&Recipe::default())).await;
 }
 
 #[tokio::test]
-async fn only_the_trusted_can_have_damage_repaired() {
-    let nixery = Nixery::new();
-    let (_daemon, store) = untrusted(&nixery, &nixery.cache());
-    let path = nixery.offer(&Recipe::default());
+async fn repair_requires_trusted_user() {
+    let nix = TestNix::new();
+    let (_daemon, store) = untrusted(&nix, &nix.cache());
+    let path = nix.offer(&Recipe::default());
     let release = staged(&store, &path).await;
-    nixery.tamper(&path);
+    nix.tamper(&path);
     let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is damaged");
     let text = Chain(&fault).to_string();
     assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
     assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");
-    nixery.run("nix-store", &["--repair-path", &path, "--option", "substituters", &nixery.cache()]);
-    store.stage(&release, &Progress::ignored()).await.expect("it was repaired as told");
+    nix.run("nix-store", &["--repair-path", &path, "--option", "substituters", &nix.cache()]);
+    store.stage(&release, &Progress::ignored()).await.expect("stage after the repair");
 }
 
 #[tokio::test]
-async fn a_daemon_that_is_away_is_no_damage() {
-    let nixery = Nixery::new();
-    let (daemon, options) = through_daemon(&nixery, "*");
+async fn stopped_daemon_is_a_transient_fault() {
+    let nix = TestNix::new();
+    let (daemon, options) = through_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
-    let release = staged(&store, &nixery.offer(&Recipe::default())).await;
+    let release = staged(&store, &nix.offer(&Recipe::default())).await;
     drop(daemon);
     let fault = store.verify(&release.id).await.expect_err("there is no daemon");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));

@@ -12,7 +12,7 @@ use ports::{
 
 use crate::{
     caches::{self, Behaviour},
-    nixery::{self, Nixery, Recipe},
+    test_nix::{self, TestNix, Recipe},
     world,
 };
 
@@ -24,7 +24,7 @@ fn release(path: &str) -> Release {
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
 async fn fault(store: &Store, path: &str) -> (FaultKind, String) {
     let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("it was staged");
-    assert!(store.staged().await.expect("it can be asked").is_empty(), "a failed attempt counts as staged");
+    assert!(store.staged().await.expect("list staged releases").is_empty(), "a failed attempt counts as staged");
     (fault.kind, Chain(&fault).to_string())
 }
 
@@ -39,10 +39,10 @@ async fn refusal(store: &Store, source: &str) -> (String, String) {
     }
 }
 
-fn with(nixery: &Nixery, change: impl FnOnce(&mut Options)) -> Store {
-    let mut options = world::options(nixery);
+fn store_with(nix: &TestNix, change: impl FnOnce(&mut Options)) -> Store {
+    let mut options = world::options(nix);
     change(&mut options);
-    Store::open(options).expect("its own folders")
+    Store::open(options).expect("open the store")
 }
 
 fn assert_contains(text: &str, words: &[&str]) {
@@ -52,47 +52,47 @@ fn assert_contains(text: &str, words: &[&str]) {
 }
 
 #[tokio::test]
-async fn what_no_cache_has_is_told_with_the_caches_and_comes_once_it_is_published() {
-    let nixery = Nixery::new();
-    let second = caches::start(Behaviour::Serves(nixery.path("empty")));
-    let store = with(&nixery, |options| options.substituters.as_mut().unwrap().push(second.clone()));
-    let path = nixery.build(&Recipe::default());
-    nixery.sign(&path, "cache-1");
-    let kept = nixery.path("kept");
+async fn missing_path_fails_until_published() {
+    let nix = TestNix::new();
+    let second = caches::start(Behaviour::Serves(nix.path("empty")));
+    let store = store_with(&nix, |options| options.substituters.as_mut().unwrap().push(second.clone()));
+    let path = nix.build(&Recipe::default());
+    nix.sign(&path, "cache-1");
+    let kept = nix.path("kept");
     let kept_cache = format!("file://{}", kept.display());
-    nixery.run("nix", &["copy", "--to", &kept_cache, &path]);
-    nixery.forget();
-    fs::create_dir_all(nixery.path("empty")).unwrap();
-    fs::write(nixery.path("empty/nix-cache-info"), format!("StoreDir: {}\n", nixery.store_dir().display()))
+    nix.run("nix", &["copy", "--to", &kept_cache, &path]);
+    nix.forget();
+    fs::create_dir_all(nix.path("empty")).unwrap();
+    fs::write(nix.path("empty/nix-cache-info"), format!("StoreDir: {}\n", nix.store_dir().display()))
         .unwrap();
 
     let (problem, next) = refusal(&store, &path).await;
-    assert_contains(&problem, &["is not in any cache that this host uses", &nixery.cache(), &second]);
-    assert!(!problem.contains(&path), "it is named before: {problem}");
+    assert_contains(&problem, &["is not in any cache that this host uses", &nix.cache(), &second]);
+    assert!(!problem.contains(&path), "the path is repeated: {problem}");
     assert_contains(&next, &["nix copy"]);
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_contains(&text, &["is not in any cache that this host uses", &nixery.cache(), &second, "publish"]);
+    assert_contains(&text, &["is not in any cache that this host uses", &nix.cache(), &second, "publish"]);
 
     // The miss is not cached, so the path is found right after it is published.
-    nixery.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
-    nixery.publish(&path);
-    nixery.forget();
+    nix.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
+    nix.publish(&path);
+    nix.forget();
     let found = store.resolve(&path).await.expect("it is there now");
     store.stage(&found, &Progress::ignored()).await.expect("it is there now");
 }
 
 #[tokio::test]
-async fn what_is_needed_and_in_no_cache_is_named() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let dependency = nixery.build(&Recipe::default());
-    let path = nixery.build(&Recipe { needs: Some(dependency.clone()), ..Recipe::default() });
-    nixery.sign(&path, "cache-1");
-    nixery.publish(&path);
-    nixery.forget();
-    let info = format!("cache/{}.narinfo", nixery::hash(&dependency));
-    fs::remove_file(nixery.path(&info)).expect("it was published");
+async fn missing_dependency_is_named() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let dependency = nix.build(&Recipe::default());
+    let path = nix.build(&Recipe { needs: Some(dependency.clone()), ..Recipe::default() });
+    nix.sign(&path, "cache-1");
+    nix.publish(&path);
+    nix.forget();
+    let info = format!("cache/{}.narinfo", test_nix::hash(&dependency));
+    fs::remove_file(nix.path(&info)).expect("it was published");
     let found = store.resolve(&path).await.expect("the path itself is there");
     assert_eq!(found, release(&path));
     let (kind, text) = fault(&store, &path).await;
@@ -101,25 +101,25 @@ async fn what_is_needed_and_in_no_cache_is_named() {
 }
 
 #[tokio::test]
-async fn unsigned_and_signed_by_a_stranger_are_told_apart() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let unsigned = nixery.build(&Recipe::default());
-    nixery.publish(&unsigned);
-    let (problem, next) = refusal_of_missing(&nixery, &store, &unsigned).await;
+async fn unsigned_and_untrusted_paths_have_distinct_errors() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let unsigned = nix.build(&Recipe::default());
+    nix.publish(&unsigned);
+    let (problem, next) = refusal_of_missing(&nix, &store, &unsigned).await;
     assert_contains(
         &problem,
         &["is not signed by a key that this host trusts: it has no signature", "trusts cache-1"],
     );
     assert_contains(&next, &["nix store sign"]);
 
-    nixery.new_key("stranger-1");
-    let strange = nixery.build(&Recipe::default());
-    nixery.sign(&strange, "stranger-1");
-    nixery.publish(&strange);
-    let (problem, _) = refusal_of_missing(&nixery, &store, &strange).await;
+    nix.new_key("stranger-1");
+    let untrusted = nix.build(&Recipe::default());
+    nix.sign(&untrusted, "stranger-1");
+    nix.publish(&untrusted);
+    let (problem, _) = refusal_of_missing(&nix, &store, &untrusted).await;
     assert_contains(&problem, &["it is signed by stranger-1", "trusts cache-1"]);
-    for path in [&unsigned, &strange] {
+    for path in [&unsigned, &untrusted] {
         let (kind, text) = fault(&store, path).await;
         assert_eq!(kind, FaultKind::Permanent, "{text}");
         assert_contains(
@@ -129,18 +129,18 @@ async fn unsigned_and_signed_by_a_stranger_are_told_apart() {
     }
 }
 
-async fn refusal_of_missing(nixery: &Nixery, store: &Store, path: &str) -> (String, String) {
-    nixery.forget();
+async fn refusal_of_missing(nix: &TestNix, store: &Store, path: &str) -> (String, String) {
+    nix.forget();
     refusal(store, path).await
 }
 
 #[tokio::test]
-async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
+async fn different_key_with_trusted_name_is_rejected() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
     // The store still trusts the original key with this name.
-    nixery.new_key("cache-1");
-    let path = nixery.offer(&Recipe::default());
+    nix.new_key("cache-1");
+    let path = nix.offer(&Recipe::default());
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(
@@ -154,11 +154,11 @@ async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
 }
 
 #[tokio::test]
-async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe::default());
-    for (cache, why) in [(caches::closed(), "connect"), (caches::start(Behaviour::Dark), "ime")] {
-        let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
+async fn closed_and_unresponsive_caches_are_named() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe::default());
+    for (cache, why) in [(caches::closed(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")] {
+        let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
             Err(NotARelease::Fault(fault)) => {
                 assert_contains(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
@@ -170,85 +170,85 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
         assert_contains(&text, &["is not in any reachable cache", &cache, why]);
     }
     // One reachable cache is enough.
-    let both = vec![caches::closed(), nixery.cache()];
-    let store = with(&nixery, |options| options.substituters = Some(both));
+    let both = vec![caches::closed(), nix.cache()];
+    let store = store_with(&nix, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
 }
 
 #[tokio::test]
-async fn one_dark_cache_of_two_is_waited_for_once() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe::default());
-    let dark = caches::start_with_handle(Behaviour::Dark);
-    let both = vec![dark.address.clone(), nixery.cache()];
-    let store = with(&nixery, |options| options.substituters = Some(both));
+async fn unresponsive_cache_is_awaited_only_once() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe::default());
+    let unresponsive = caches::start_with_handle(Behaviour::Unresponsive);
+    let both = vec![unresponsive.address.clone(), nix.cache()];
+    let store = store_with(&nix, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
-    let asked = dark.asked.load(Relaxed);
-    assert!(asked <= 2, "the dark one was asked {asked} times: once, and once more, is what planning takes");
+    let connections = unresponsive.connections.load(Relaxed);
+    assert!(connections <= 2, "{connections} connections to the unresponsive cache, expected at most 2");
 }
 
 #[tokio::test]
-async fn a_known_cache_that_goes_down_does_not_hold_up_staging() {
-    let nixery = Nixery::new();
-    let first = caches::start_with_handle(Behaviour::Serves(nixery.path("cache")));
-    let both = vec![first.address.clone(), nixery.cache()];
-    let store = with(&nixery, |options| options.substituters = Some(both));
-    let one = nixery.offer(&Recipe::default());
-    let two = nixery.offer(&Recipe::default());
+async fn cache_going_down_does_not_block_staging() {
+    let nix = TestNix::new();
+    let first = caches::start_with_handle(Behaviour::Serves(nix.path("cache")));
+    let both = vec![first.address.clone(), nix.cache()];
+    let store = store_with(&nix, |options| options.substituters = Some(both));
+    let one = nix.offer(&Recipe::default());
+    let two = nix.offer(&Recipe::default());
     store.stage(&release(&one), &Progress::ignored()).await.expect("both caches have it");
-    assert_ne!(first.asked.load(Relaxed), 0, "Nix does not know the first cache");
+    assert_ne!(first.connections.load(Relaxed), 0, "Nix does not know the first cache");
     first.is_down.store(true, Relaxed);
     store.stage(&release(&two), &Progress::ignored()).await.expect("the second cache has it");
 }
 
 #[tokio::test]
-async fn a_cache_that_denies_access_is_thought_of_where_nothing_is_found() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe::default());
-    let cache = caches::start(Behaviour::Denies(nixery.path("cache")));
-    let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
+async fn missing_path_error_mentions_cache_access() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe::default());
+    let cache = caches::start(Behaviour::Denies(nix.path("cache")));
+    let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = fault(&store, &path).await;
     assert_contains(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
 }
 
 #[tokio::test]
-async fn a_cache_that_goes_dark_in_the_middle_is_given_up_and_the_next_attempt_works() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe { pad: 4, ..Recipe::default() });
-    let behaviour = Behaviour::Stalls { folder: nixery.path("cache"), after: 100_000 };
+async fn stalled_download_fails_and_retry_succeeds() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe { pad: 4, ..Recipe::default() });
+    let behaviour = Behaviour::Stalls { folder: nix.path("cache"), after: 100_000 };
     let cache = caches::start(behaviour);
-    let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
+    let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &["was interrupted", "unable to download", &cache]);
-    let store = world::store(&nixery);
-    store.stage(&release(&path), &Progress::ignored()).await.expect("a half-done attempt is no harm");
-    store.verify(&release(&path).id).await.expect("it is whole");
+    let store = world::store(&nix);
+    store.stage(&release(&path), &Progress::ignored()).await.expect("retry staging");
+    store.verify(&release(&path).id).await.expect("verify");
 }
 
 #[tokio::test]
-async fn too_little_space_is_told_before_anything_is_fetched() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe { pad: 2, ..Recipe::default() });
-    let store = with(&nixery, |options| options.reserve_bytes = u64::MAX / 2);
+async fn low_disk_space_is_detected_before_fetch() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe { pad: 2, ..Recipe::default() });
+    let store = store_with(&nix, |options| options.reserve_bytes = u64::MAX / 2);
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &["of free space", "is left", "nix-collect-garbage"]);
-    assert!(!nixery.is_valid(&path), "it was fetched");
+    assert!(!nix.is_valid(&path), "it was fetched");
 }
 
 #[tokio::test]
-async fn no_nix_and_an_old_one_are_told_with_what_to_do() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe::default());
-    let bin = nixery.path("bin");
+async fn missing_or_old_nix_error_suggests_a_fix() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe::default());
+    let bin = nix.path("bin");
     fs::create_dir_all(&bin).unwrap();
-    let store = with(&nixery, |options| options.nix_bin = Some(bin.clone()));
+    let store = store_with(&nix, |options| options.nix_bin = Some(bin.clone()));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
-    let told = nixstore::obstacle(Some(&bin)).expect("there is none");
-    assert_contains(&told, &["there is no nix-store in"]);
+    let message = nixstore::obstacle(Some(&bin)).expect("there is none");
+    assert_contains(&message, &["there is no nix-store in"]);
 
     let program = bin.join("nix-store");
     fs::write(&program, "#!/bin/sh\necho 'nix-store (Nix) 2.3.16'\n").unwrap();
@@ -261,44 +261,44 @@ async fn no_nix_and_an_old_one_are_told_with_what_to_do() {
 }
 
 #[tokio::test]
-async fn what_is_no_release_is_refused_at_the_push_and_another_story_when_it_is_staged() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let folder = nixery.path("plain");
+async fn invalid_or_mismatched_release_is_rejected() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let folder = nix.path("plain");
     fs::create_dir_all(folder.join("share")).unwrap();
-    let plain = nixery.run("nix-store", &["--add", folder.to_str().unwrap()]);
-    nixery.publish(&plain);
-    for here in [true, false] {
-        if !here {
-            nixery.forget();
+    let plain = nix.run("nix-store", &["--add", folder.to_str().unwrap()]);
+    nix.publish(&plain);
+    for is_local in [true, false] {
+        if !is_local {
+            nix.forget();
         }
         let (problem, next) = refusal(&store, &plain).await;
         assert_contains(&problem, &["is not a release", "bin"]);
         assert_contains(&next, &["bin/serve"]);
     }
-    let path = nixery.offer(&Recipe { migrate: "true".into(), ..Recipe::default() });
+    let path = nix.offer(&Recipe { migrate: "true".into(), ..Recipe::default() });
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["has a bin/migrate", "without one", "push it again"]);
     let found = store.resolve(&path).await.expect("it is a release");
     assert!(found.migrates);
-    store.stage(&found, &Progress::ignored()).await.expect("this is its story");
+    store.stage(&found, &Progress::ignored()).await.expect("stage with matching metadata");
 }
 
 #[tokio::test]
-async fn a_bin_that_is_a_link_is_followed_in_the_cache_and_on_the_disk() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let real = nixery.build(&Recipe { migrate: "true".into(), ..Recipe::default() });
-    nixery.sign(&real, "cache-1");
-    let folder = nixery.path("linked");
+async fn symlinked_bin_is_followed_in_cache_and_store() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let real = nix.build(&Recipe { migrate: "true".into(), ..Recipe::default() });
+    nix.sign(&real, "cache-1");
+    let folder = nix.path("linked");
     fs::create_dir_all(&folder).unwrap();
     std::os::unix::fs::symlink(format!("{real}/bin"), folder.join("bin")).unwrap();
-    let path = nixery.run("nix-store", &["--add", folder.to_str().unwrap()]);
+    let path = nix.run("nix-store", &["--add", folder.to_str().unwrap()]);
     // `nix-store --add` records no references, so publish the link's target separately.
-    nixery.publish(&real);
-    nixery.publish(&path);
+    nix.publish(&real);
+    nix.publish(&path);
     assert!(store.resolve(&path).await.expect("it is here").migrates);
-    nixery.forget();
+    nix.forget();
     assert!(store.resolve(&path).await.expect("it is in the cache").migrates);
 }

@@ -6,7 +6,7 @@ mod caches;
 mod contract;
 mod daemon;
 mod failures;
-mod nixery;
+mod test_nix;
 mod parcels;
 mod pushes;
 mod staging;

@@ -15,18 +15,18 @@ use ports::{
 
 use crate::{
     daemon::through_daemon,
-    nixery::{Nixery, Recipe, text},
+    test_nix::{TestNix, Recipe, text},
     world,
 };
 
 /// Packs the whole closure, signed with `key`, and empties the store.
-async fn packed(nixery: &Nixery, path: &str, key: Option<&str>) -> (LocalClosure, Vec<u8>) {
-    let key = key.map(|name| nixery.path(&format!("{name}.sec")));
-    let closure = LocalClosure::open(path, key.as_deref(), &nixery.path("client")).await.unwrap();
+async fn packed(nix: &TestNix, path: &str, key: Option<&str>) -> (LocalClosure, Vec<u8>) {
+    let key = key.map(|name| nix.path(&format!("{name}.sec")));
+    let closure = LocalClosure::open(path, key.as_deref(), &nix.path("client")).await.unwrap();
     let all: Vec<_> = closure.paths().into_iter().map(|one| one.path).collect();
-    let file = nixery.path("parcel");
+    let file = nix.path("parcel");
     closure.write_parcel(&all, Box::new(File::create(&file).unwrap()), Progress::ignored()).await.unwrap();
-    nixery.forget();
+    nix.forget();
     (closure, fs::read(file).unwrap())
 }
 
@@ -37,74 +37,74 @@ async fn import(store: &Store, closure: &LocalClosure, parcel: &[u8]) -> Result<
 
 #[tokio::test]
 async fn paths_in_a_cache_are_neither_uploaded_nor_passed_on() {
-    let nixery = Nixery::new();
-    let library = nixery.build(&Recipe { pad: 1, ..Recipe::default() });
-    nixery.sign(&library, "cache-1");
-    nixery.publish(&library);
-    let path = nixery.build(&Recipe { needs: Some(library.clone()), ..Recipe::default() });
-    let (closure, whole) = packed(&nixery, &path, Some("cache-1")).await;
-    let store = world::store(&nixery);
+    let nix = TestNix::new();
+    let library = nix.build(&Recipe { pad: 1, ..Recipe::default() });
+    nix.sign(&library, "cache-1");
+    nix.publish(&library);
+    let path = nix.build(&Recipe { needs: Some(library.clone()), ..Recipe::default() });
+    let (closure, whole) = packed(&nix, &path, Some("cache-1")).await;
+    let store = world::store(&nix);
     let missing = store.missing(&closure.id(), &[], &closure.paths()).await.unwrap();
     assert_eq!(missing, Some(Missing::StorePaths(vec![path.clone()])));
     assert!(!store.is_available(&closure.id(), &path).await);
     import(&store, &closure, &whole).await.unwrap();
     assert!(store.is_available(&closure.id(), &path).await);
 
-    let file = nixery.path("export");
+    let file = nix.path("export");
     store.export(&closure.id(), Extent::Since(None), Box::new(File::create(&file).unwrap())).await.unwrap();
     let exported = fs::read(file).unwrap();
     assert!(exported.len() < 10_000, "{} bytes", exported.len());
-    nixery.forget();
+    nix.forget();
     import(&store, &closure, &exported).await.unwrap();
-    assert!(nixery.is_valid(&path) && nixery.is_valid(&library));
+    assert!(nix.is_valid(&path) && nix.is_valid(&library));
 
-    nixery.tamper(&path);
+    nix.tamper(&path);
     import(&store, &closure, &exported).await.unwrap();
-    nixery.run("nix-store", &["--verify-path", &path]);
+    nix.run("nix-store", &["--verify-path", &path]);
 }
 
 #[tokio::test]
-async fn only_intact_paths_with_a_trusted_signature_are_imported() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let path = nixery.build(&Recipe { serve: "echo good".into(), ..Recipe::default() });
-    let (closure, parcel) = packed(&nixery, &path, Some("cache-1")).await;
+async fn import_requires_intact_signed_paths() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let path = nix.build(&Recipe { serve: "echo good".into(), ..Recipe::default() });
+    let (closure, parcel) = packed(&nix, &path, Some("cache-1")).await;
     let mut plain = zstd::decode_all(&parcel[..]).unwrap();
     let at = plain.windows(9).position(|window| window == b"echo good").unwrap();
     plain[at..at + 9].copy_from_slice(b"echo evil");
     import(&store, &closure, &zstd::encode_all(&plain[..], 0).unwrap()).await.unwrap_err();
-    assert!(!nixery.is_valid(&path));
+    assert!(!nix.is_valid(&path));
 
-    nixery.new_key("other");
+    nix.new_key("other");
     // A new key with the trusted name passes every check but Nix's own.
-    nixery.new_key("cache-1");
+    nix.new_key("cache-1");
     for is_content_addressed in [false, true] {
         for key in [None, Some("other"), Some("cache-1")] {
-            let mut path = nixery.build(&Recipe::default());
+            let mut path = nix.build(&Recipe::default());
             if is_content_addressed {
-                path = nixery.run("nix-store", &["--add", &path]);
+                path = nix.run("nix-store", &["--add", &path]);
             }
-            let (closure, parcel) = packed(&nixery, &path, key).await;
+            let (closure, parcel) = packed(&nix, &path, key).await;
             let error = import(&store, &closure, &parcel).await.unwrap_err();
             assert!(error.contains("is not signed by a key that this host trusts"), "{key:?}: {error}");
-            assert!(!nixery.is_valid(&path));
+            assert!(!nix.is_valid(&path));
         }
     }
 }
 
 #[tokio::test]
-async fn a_daemon_imports_for_a_trusted_user_or_from_a_trusted_folder() {
+async fn daemon_import_requires_trusted_user_or_folder() {
     for (users, trusts_folder) in [("*", false), ("nobody", true), ("nobody", false)] {
-        let nixery = Nixery::new();
-        let (closure, parcel) = packed(&nixery, &nixery.build(&Recipe::default()), Some("cache-1")).await;
-        let folder = format!("file://{}", text(&nixery.path("state/nix/cache/incoming")));
+        let nix = TestNix::new();
+        let (closure, parcel) = packed(&nix, &nix.build(&Recipe::default()), Some("cache-1")).await;
+        let folder = format!("file://{}", text(&nix.path("state/nix/cache/incoming")));
         let listed = if trusts_folder { &folder } else { "" };
         let conf = format!(
             "substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n",
-            nixery.key
+            nix.key
         );
-        fs::write(nixery.path("etc/nix.conf"), conf).unwrap();
-        let (_daemon, options) = through_daemon(&nixery, users);
+        fs::write(nix.path("etc/nix.conf"), conf).unwrap();
+        let (_daemon, options) = through_daemon(&nix, users);
         let store =
             Store::open(Options { substituters: None, trusted_public_keys: None, ..options }).unwrap();
         let imported = import(&store, &closure, &parcel).await;
@@ -117,14 +117,14 @@ async fn a_daemon_imports_for_a_trusted_user_or_from_a_trusted_folder() {
 }
 
 #[tokio::test]
-async fn a_path_that_the_host_has_unsigned_gets_the_uploaded_signature() {
-    let nixery = Nixery::new();
-    let copy = nixery.path("release");
-    nixery.run("cp", &["-r", "--no-preserve=mode", &nixery.build(&Recipe::default()), text(&copy)]);
-    nixery.run("chmod", &["-R", "+x", text(&copy)]);
-    let add = || nixery.run("nix-store", &["--add", text(&copy)]);
-    let (closure, parcel) = packed(&nixery, &add(), Some("cache-1")).await;
-    let store = world::store(&nixery);
+async fn import_adds_signature_to_existing_path() {
+    let nix = TestNix::new();
+    let copy = nix.path("release");
+    nix.run("cp", &["-r", "--no-preserve=mode", &nix.build(&Recipe::default()), text(&copy)]);
+    nix.run("chmod", &["-R", "+x", text(&copy)]);
+    let add = || nix.run("nix-store", &["--add", text(&copy)]);
+    let (closure, parcel) = packed(&nix, &add(), Some("cache-1")).await;
+    let store = world::store(&nix);
     let missing = async || store.missing(&closure.id(), &[], &closure.paths()).await.unwrap().unwrap();
     assert_eq!(Missing::StorePaths(vec![add()]), missing().await);
     import(&store, &closure, &parcel).await.unwrap();
@@ -132,14 +132,14 @@ async fn a_path_that_the_host_has_unsigned_gets_the_uploaded_signature() {
 }
 
 #[tokio::test]
-async fn a_cache_that_is_down_is_not_reported_as_a_missing_signature() {
-    let nixery = Nixery::new();
-    let (closure, _) = packed(&nixery, &nixery.build(&Recipe::default()), None).await;
+async fn cache_outage_is_not_a_signature_error() {
+    let nix = TestNix::new();
+    let (closure, _) = packed(&nix, &nix.build(&Recipe::default()), None).await;
     // Bound but not listening, so connections are refused.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let substituters = Some(vec![format!("http://{}", socket.local_addr().unwrap())]);
-    let store = Store::open(Options { substituters, ..world::options(&nixery) }).unwrap();
+    let store = Store::open(Options { substituters, ..world::options(&nix) }).unwrap();
     let error = store.missing(&closure.id(), &[], &closure.paths()).await.unwrap_err();
     assert!(Chain(&error).to_string().contains("not in any reachable cache"), "{error:?}");
 }

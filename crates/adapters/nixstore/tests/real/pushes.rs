@@ -7,19 +7,19 @@ use ports::ReleaseStore as _;
 
 use crate::{
     caches::{self, Behaviour},
-    nixery::{self, Nixery, Recipe},
+    test_nix::{self, TestNix, Recipe},
     world,
 };
 
 #[tokio::test]
-async fn a_small_listing_is_read_in_place_of_the_release() {
+async fn resolve_prefers_listing_to_full_download() {
     const MIB: usize = 1 << 20;
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
-    let listing = nixery.path(&format!("cache/{}.ls", nixery::hash(&path)));
-    let cache = caches::start_with_handle(Behaviour::Serves(nixery.path("cache")));
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
+    let listing = nix.path(&format!("cache/{}.ls", test_nix::hash(&path)));
+    let cache = caches::start_with_handle(Behaviour::Serves(nix.path("cache")));
     let caches = Some(vec![format!("{}/?priority=10", cache.address)]);
-    let store = Store::open(Options { substituters: caches, ..world::options(&nixery) }).unwrap();
+    let store = Store::open(Options { substituters: caches, ..world::options(&nix) }).unwrap();
     let sent = async || {
         let before = cache.sent.load(Relaxed);
         assert!(store.resolve(&path).await.expect("it is a release").migrates);
@@ -31,12 +31,12 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
     fs::rename(listing.with_extension("ls.gz"), &listing).unwrap();
     assert!(sent().await < MIB, "it was read as a whole, though there is a compressed listing");
     fs::write(&listing, "<html>Not here</html>").unwrap();
-    assert!(sent().await > 50 * MIB, "what is in it was made up");
+    assert!(sent().await > 50 * MIB, "expected a full download");
     fs::remove_file(&listing).unwrap();
-    assert!(sent().await > 50 * MIB, "what is in it was made up");
+    assert!(sent().await > 50 * MIB, "expected a full download");
 
-    assert_eq!(nixery.run("nix", &["path-info", "--all"]), "", "the store has a listing now");
-    for entry in fs::read_dir(nixery.path("state/nix/cache")).unwrap() {
+    assert_eq!(nix.run("nix", &["path-info", "--all"]), "", "the store has a listing now");
+    for entry in fs::read_dir(nix.path("state/nix/cache")).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("listing"), "{name:?} is left behind");
     }
@@ -44,8 +44,8 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
 
 #[tokio::test]
 async fn the_schema_is_the_same_in_a_cache_and_in_the_store() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
+    let nix = TestNix::new();
+    let store = world::store(&nix);
     let write = |tolerates| {
         format!("printf '[schema]\\ngeneration = 2\\ntolerates = {tolerates}' > $out/deployinator.toml")
     };
@@ -57,18 +57,18 @@ async fn the_schema_is_the_same_in_a_cache_and_in_the_store() {
         ("ln -s $dep/deployinator.toml $out/".to_owned(), schema(false)),
         (write(3), Err(true)),
     ] {
-        let needs = Some(nixery.build(&Recipe { script: write(1), ..Recipe::default() }));
-        let path = nixery.build(&Recipe { script, needs, ..Recipe::default() });
+        let needs = Some(nix.build(&Recipe { script: write(1), ..Recipe::default() }));
+        let path = nix.build(&Recipe { script, needs, ..Recipe::default() });
         let resolve = async || {
             let resolved = store.resolve(&path).await;
             resolved.map(|it| it.schema).map_err(|it| it.to_string().contains("is above schema.generation"))
         };
         assert_eq!(resolve().await, expected, "in the store");
-        nixery.sign(&path, "cache-1");
-        nixery.publish(&path);
-        nixery.forget();
+        nix.sign(&path, "cache-1");
+        nix.publish(&path);
+        nix.forget();
         assert_eq!(resolve().await, expected, "with a listing");
-        fs::remove_file(nixery.path(&format!("cache/{}.ls", nixery::hash(&path)))).unwrap();
+        fs::remove_file(nix.path(&format!("cache/{}.ls", test_nix::hash(&path)))).unwrap();
         assert_eq!(resolve().await, expected, "without a listing");
     }
 }

@@ -14,12 +14,12 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
     caches::{self, Behaviour},
-    nixery::{Nixery, Recipe},
+    test_nix::{TestNix, Recipe},
     world,
 };
 
 pub(crate) async fn staged(store: &Store, path: &str) -> Release {
-    let release = store.resolve(path).await.unwrap_or_else(|no| panic!("{path}: {no:?}"));
+    let release = store.resolve(path).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
     store
         .stage(&release, &Progress::ignored())
         .await
@@ -28,44 +28,44 @@ pub(crate) async fn staged(store: &Store, path: &str) -> Release {
 }
 
 /// Publishes two releases with a shared dependency. Returns the dependency first.
-pub(crate) fn related(nixery: &Nixery) -> (String, String, String) {
-    let shared = nixery.build(&Recipe::default());
+pub(crate) fn related(nix: &TestNix) -> (String, String, String) {
+    let shared = nix.build(&Recipe::default());
     let needs = Some(shared.clone());
-    let one = nixery.build(&Recipe { needs: needs.clone(), ..Recipe::default() });
-    let two = nixery.build(&Recipe { needs, ..Recipe::default() });
+    let one = nix.build(&Recipe { needs: needs.clone(), ..Recipe::default() });
+    let two = nix.build(&Recipe { needs, ..Recipe::default() });
     for path in [&one, &two] {
-        nixery.sign(path, "cache-1");
-        nixery.publish(path);
+        nix.sign(path, "cache-1");
+        nix.publish(path);
     }
-    nixery.forget();
+    nix.forget();
     (shared, one, two)
 }
 
 #[tokio::test]
-async fn what_is_staged_survives_a_garbage_collection_and_what_is_not_does_not() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let (shared, one, two) = related(&nixery);
+async fn only_staged_paths_survive_garbage_collection() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let (shared, one, two) = related(&nix);
     let release = staged(&store, &one).await;
-    nixery.run("nix-store", &["--gc"]);
-    assert!(nixery.is_valid(&one) && nixery.is_valid(&shared) && !nixery.is_valid(&two));
+    nix.run("nix-store", &["--gc"]);
+    assert!(nix.is_valid(&one) && nix.is_valid(&shared) && !nix.is_valid(&two));
     assert_eq!(store.verify(&release.id).await.unwrap(), Path::new(&one));
     // The staged release survives reopening the store.
-    assert_eq!(world::store(&nixery).staged().await.unwrap(), BTreeSet::from([release.id]));
+    assert_eq!(world::store(&nix).staged().await.unwrap(), BTreeSet::from([release.id]));
 }
 
 #[tokio::test]
-async fn what_nix_has_already_is_staged_without_a_cache_and_checked() {
-    let nixery = Nixery::new();
-    let mut options = world::options(&nixery);
+async fn local_path_is_verified_and_needs_no_cache() {
+    let nix = TestNix::new();
+    let mut options = world::options(&nix);
     options.substituters = Some(vec![caches::closed()]);
     let store = Store::open(options).unwrap();
-    let path = nixery.build(&Recipe::default());
+    let path = nix.build(&Recipe::default());
     staged(&store, &path).await;
-    let damaged = nixery.build(&Recipe::default());
-    nixery.tamper(&damaged);
+    let damaged = nix.build(&Recipe::default());
+    nix.tamper(&damaged);
     let release = store.resolve(&damaged).await.unwrap();
-    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is not what Nix has built");
+    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("tampered path");
     assert_eq!(fault.kind, FaultKind::Permanent);
     let text = Chain(&fault).to_string();
     assert!(text.contains("modified outside Nix and cannot be fetched again"), "{text}");
@@ -73,49 +73,49 @@ async fn what_nix_has_already_is_staged_without_a_cache_and_checked() {
 }
 
 #[tokio::test]
-async fn damage_to_what_a_release_needs_is_found_before_use_and_mended_by_staging() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let (shared, one, _) = related(&nixery);
+async fn damaged_dependency_is_repaired_by_staging() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let (shared, one, _) = related(&nix);
     let release = staged(&store, &one).await;
-    nixery.tamper(&shared);
-    let fault = store.verify(&release.id).await.expect_err("what it needs was changed");
+    nix.tamper(&shared);
+    let fault = store.verify(&release.id).await.expect_err("modified dependency");
     let text = Chain(&fault).to_string();
     assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
-    assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "it counts as staged no more");
+    assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "no longer staged");
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
-    store.verify(&release.id).await.expect("it is whole");
+    store.verify(&release.id).await.expect("verify");
     // Force-delete the release.
-    nixery.run("nix-store", &["--delete", "--ignore-liveness", &one]);
+    nix.run("nix-store", &["--delete", "--ignore-liveness", &one]);
     let text = Chain(&store.verify(&release.id).await.expect_err("it is gone")).to_string();
     assert!(text.contains("missing from the Nix store"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
-    store.verify(&release.id).await.expect("it is whole");
+    store.verify(&release.id).await.expect("verify");
 }
 
 #[tokio::test]
-async fn files_that_are_gone_are_damage_too() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let (shared, one, _) = related(&nixery);
+async fn deleted_dependency_counts_as_damage() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let (shared, one, _) = related(&nix);
     let release = staged(&store, &one).await;
     // Make the directories writable, so that a non-root user can delete them.
-    nixery.tamper(&shared);
+    nix.tamper(&shared);
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o755)).unwrap();
     fs::remove_dir_all(&shared).unwrap();
-    let text = Chain(&store.verify(&release.id).await.expect_err("what it needs is gone")).to_string();
+    let text = Chain(&store.verify(&release.id).await.expect_err("deleted dependency")).to_string();
     assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
     store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
-    store.verify(&release.id).await.expect("it is whole");
+    store.verify(&release.id).await.expect("verify");
 }
 
 #[tokio::test]
-async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
-    let nixery = Nixery::new();
-    let path = nixery.offer(&Recipe { pad: 8, ..Recipe::default() });
-    let cache = caches::start(Behaviour::Slow { folder: nixery.path("cache"), step: 50_000 });
-    let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nixery) }).unwrap();
+async fn aborted_staging_can_be_retried() {
+    let nix = TestNix::new();
+    let path = nix.offer(&Recipe { pad: 8, ..Recipe::default() });
+    let cache = caches::start(Behaviour::Slow { folder: nix.path("cache"), step: 50_000 });
+    let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nix) }).unwrap();
     let release = store.resolve(&path).await.unwrap();
     let attempt = tokio::spawn({
         let store = store.clone();
@@ -130,28 +130,28 @@ async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    assert!(!attempt.is_finished(), "it was over before it could be cut short");
+    assert!(!attempt.is_finished(), "staging finished before the abort");
     attempt.abort();
     let _ = attempt.await;
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
-    assert!(!nixery.is_valid(&path), "half of it counts as whole");
-    let store = world::store(&nixery);
+    assert!(!nix.is_valid(&path), "a partial download is valid");
+    let store = world::store(&nix);
     store.stage(&release, &Progress::ignored()).await.expect("the next attempt works");
-    store.verify(&release.id).await.expect("it is whole");
+    store.verify(&release.id).await.expect("verify");
 }
 
 #[tokio::test]
-async fn attempts_at_once_do_not_trip_over_each_other() {
-    let nixery = Nixery::new();
-    let (_, one, two) = related(&nixery);
+async fn concurrent_staging_succeeds() {
+    let nix = TestNix::new();
+    let (_, one, two) = related(&nix);
     // Two agents share the Nix store, but have separate state directories.
-    let mine = world::store(&nixery);
-    let other = Store::open(Options { ..Options::of(&nixery.path("other")) }).is_ok();
+    let mine = world::store(&nix);
+    let other = Store::open(Options { ..Options::of(&nix.path("other")) }).is_ok();
     assert!(other);
     let theirs = Store::open(Options {
-        roots_dir: nixery.path("other/roots"),
-        cache_dir: nixery.path("other/cache"),
-        ..world::options(&nixery)
+        roots_dir: nix.path("other/roots"),
+        cache_dir: nix.path("other/cache"),
+        ..world::options(&nix)
     });
     let theirs = theirs.unwrap();
     let first = mine.resolve(&one).await.unwrap();
@@ -171,46 +171,46 @@ async fn attempts_at_once_do_not_trip_over_each_other() {
 }
 
 #[tokio::test]
-async fn old_releases_go_with_what_only_they_needed() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let own = nixery.build(&Recipe::default());
-    let shared = nixery.build(&Recipe::default());
+async fn collect_removes_unshared_dependencies() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let own = nix.build(&Recipe::default());
+    let shared = nix.build(&Recipe::default());
     let paths: Vec<String> = (0..5)
         .map(|number| {
             let needs = if number == 0 { &own } else { &shared };
-            nixery.build(&Recipe { needs: Some(needs.clone()), ..Recipe::default() })
+            nix.build(&Recipe { needs: Some(needs.clone()), ..Recipe::default() })
         })
         .collect();
     for path in &paths {
-        nixery.sign(path, "cache-1");
-        nixery.publish(path);
+        nix.sign(path, "cache-1");
+        nix.publish(path);
     }
-    nixery.forget();
+    nix.forget();
     let mut releases = Vec::new();
     for path in &paths {
         releases.push(staged(&store, path).await.id);
     }
     // Add an unrelated GC root for the second release.
-    let link = nixery.path("theirs");
-    nixery.run("nix-store", &["--realise", &paths[1], "--add-root", link.to_str().unwrap()]);
+    let link = nix.path("theirs");
+    nix.run("nix-store", &["--realise", &paths[1], "--add-root", link.to_str().unwrap()]);
     let keep = BTreeSet::from([releases[2].clone()]);
     let removed: Vec<ReleaseId> = store.collect(&keep).await.unwrap();
     assert_eq!(removed, [releases[0].clone(), releases[1].clone()]);
-    let here = |path: &String| nixery.is_valid(path);
-    assert!(!here(&paths[0]) && !here(&own), "what only the first one needed is here");
-    assert!(here(&paths[1]) && here(&shared), "what others need is gone");
+    let exists = |path: &String| nix.is_valid(path);
+    assert!(!exists(&paths[0]) && !exists(&own), "unused paths were kept");
+    assert!(exists(&paths[1]) && exists(&shared), "paths in use were removed");
     for path in &paths[2..] {
-        assert!(here(path), "{path} is gone");
+        assert!(exists(path), "{path} is gone");
     }
-    assert!(!nixery.path("state/nix/roots").join(releases[1].as_str()).exists());
+    assert!(!nix.path("state/nix/roots").join(releases[1].as_str()).exists());
 }
 
 #[tokio::test]
-async fn what_is_signed_covers_the_closure_and_no_other_path_passes_for_the_pushed_one() {
-    let nixery = Nixery::new();
-    let store = world::store(&nixery);
-    let (shared, one, two) = related(&nixery);
+async fn hashes_cover_closure_and_source_must_match_id() {
+    let nix = TestNix::new();
+    let store = world::store(&nix);
+    let (shared, one, two) = related(&nix);
     let release = staged(&store, &one).await;
     let hashes = store.hashes(&release.id).await.unwrap();
     assert!([&one, &shared].iter().all(|path| hashes.contains(&format!("{path} sha256:"))), "{hashes}");

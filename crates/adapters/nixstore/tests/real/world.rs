@@ -1,24 +1,24 @@
-//! Opens the store under test on a [`Nixery`].
+//! Opens the store under test on a [`TestNix`].
 
 use nixstore::{Options, Store};
 
-use crate::nixery::Nixery;
+use crate::test_nix::TestNix;
 
 /// The number of releases that test stores keep.
 pub(crate) const KEEP: usize = 3;
 
 /// Options that use the fixture's store, cache and key.
-pub(crate) fn options(nixery: &Nixery) -> Options {
+pub(crate) fn options(nix: &TestNix) -> Options {
     Options {
-        store_dir: nixery.store_dir(),
+        store_dir: nix.store_dir(),
         keep_releases: KEEP,
-        substituters: Some(vec![nixery.cache()]),
-        trusted_public_keys: Some(vec![nixery.key.clone()]),
+        substituters: Some(vec![nix.cache()]),
+        trusted_public_keys: Some(vec![nix.key.clone()]),
         reserve_bytes: 0,
-        ..Options::of(&nixery.path("state/nix"))
+        ..Options::of(&nix.path("state/nix"))
     }
 }
 
-pub(crate) fn store(nixery: &Nixery) -> Store {
-    Store::open(options(nixery)).expect("its own folders")
+pub(crate) fn store(nix: &TestNix) -> Store {
+    Store::open(options(nix)).expect("open the store")
 }

@@ -4,20 +4,20 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
-use crate::stage::{
+use crate::fixture::{
     AUDIENCE, NOW,
     Signer::{Ec, Rsa},
-    Stage, changed, refused,
+    Fixture, changed, assert_rejected,
 };
 
 #[tokio::test]
-async fn a_good_token_gives_its_simple_claims_as_text() {
-    let stage = Stage::new().await;
+async fn valid_token_yields_scalar_claims_as_text() {
+    let fixture = Fixture::new().await;
     let more =
         json!({ "ref": "main", "project_id": 7, "protected": true, "groups": ["a"], "user": { "id": 1 } });
     for signer in [Rsa, Ec] {
-        let found = stage.verify(&signer.token(&changed(stage.claims(NOW), &more)), NOW).await.unwrap();
-        assert_eq!((&found.issuer, found.id.as_str()), (&stage.url, "one"));
+        let found = fixture.verify(&signer.token(&changed(fixture.claims(NOW), &more)), NOW).await.unwrap();
+        assert_eq!((&found.issuer, found.id.as_str()), (&fixture.url, "one"));
         assert_eq!(found.ends, UNIX_EPOCH + Duration::from_secs(NOW + 300));
         let claims = ["ref", "project_id", "protected", "groups", "user"]
             .map(|name| found.claims.get(name).map(String::as_str));
@@ -27,7 +27,7 @@ async fn a_good_token_gives_its_simple_claims_as_text() {
 
 #[tokio::test]
 async fn claims_at_the_limits_are_accepted() {
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     for change in [
         json!({ "aud": ["other", AUDIENCE] }),
         json!({ "nbf": null }),
@@ -36,17 +36,17 @@ async fn claims_at_the_limits_are_accepted() {
         json!({ "exp": NOW + 86_400 }),
         json!({ "iat": NOW + 300, "exp": NOW + 600 }),
     ] {
-        let verdict = stage.verify(&Ec.token(&changed(stage.claims(NOW), &change)), NOW).await;
+        let verdict = fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await;
         assert!(verdict.is_ok(), "{change}: {verdict:?}");
     }
 }
 
 #[tokio::test]
 async fn each_bad_claim_is_refused_with_its_reason() {
-    let stage = Stage::new().await;
-    for (change, words) in [
+    let fixture = Fixture::new().await;
+    for (change, expected) in [
         (json!({ "iss": null }), "`iss`"),
-        (json!({ "iss": format!("{}/", stage.url) }), "is not trusted"),
+        (json!({ "iss": format!("{}/", fixture.url) }), "is not trusted"),
         (json!({ "iss": "line\n".repeat(500) }), "is not trusted"),
         (json!({ "aud": null }), "`aud`"),
         (json!({ "aud": [AUDIENCE, 1] }), "`aud`"),
@@ -69,14 +69,14 @@ async fn each_bad_claim_is_refused_with_its_reason() {
         (json!({ "nbf": "soon" }), "`nbf`"),
         (json!({ "more": "x".repeat(16 * 1024) }), "longer than 16 KiB"),
     ] {
-        refused(stage.verify(&Ec.token(&changed(stage.claims(NOW), &change)), NOW).await, words);
+        assert_rejected(fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await, expected);
     }
 }
 
 #[tokio::test]
 async fn each_bad_header_is_refused_with_its_reason() {
-    let stage = Stage::new().await;
-    for (change, words) in [
+    let fixture = Fixture::new().await;
+    for (change, expected) in [
         (json!({ "alg": "none" }), "RS256 or ES256"),
         (json!({ "alg": "HS256" }), "RS256 or ES256"),
         (json!({ "alg": null }), "RS256 or ES256"),
@@ -86,19 +86,19 @@ async fn each_bad_header_is_refused_with_its_reason() {
         (json!({ "kid": "own", "jwk": Ec.jwk() }), "no usable key \"own\""),
         (json!({ "crit": ["b64"] }), "`crit`"),
     ] {
-        let token = Ec.sign(changed(Ec.header(), &change).to_string(), stage.claims(NOW).to_string());
-        refused(stage.verify(&token, NOW).await, words);
+        let token = Ec.sign(changed(Ec.header(), &change).to_string(), fixture.claims(NOW).to_string());
+        assert_rejected(fixture.verify(&token, NOW).await, expected);
     }
 }
 
 #[tokio::test]
 async fn each_bad_form_is_refused_with_its_reason() {
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     let header = Ec.header().to_string();
-    let claims = stage.claims(NOW).to_string();
+    let claims = fixture.claims(NOW).to_string();
     let good = Ec.sign(&header, &claims);
     let (signed, _) = good.rsplit_once('.').unwrap();
-    for (token, words) in [
+    for (token, expected) in [
         (String::new(), "three parts"),
         (signed.to_owned(), "three parts"),
         (format!("{good}."), "three parts"),
@@ -112,6 +112,6 @@ async fn each_bad_form_is_refused_with_its_reason() {
         (Ec.sign(&header, "[]"), "its claims are not"),
         (Ec.sign(&header, r#"{"a":"#.repeat(2000)), "its claims are not"),
     ] {
-        refused(stage.verify(&token, NOW).await, words);
+        assert_rejected(fixture.verify(&token, NOW).await, expected);
     }
 }

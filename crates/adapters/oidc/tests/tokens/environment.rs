@@ -5,7 +5,7 @@ use std::{cell::RefCell, env, sync::Arc, time::Duration};
 use oidc::{Verifier, github_token};
 use tokio_rustls::rustls::{ServerConfig, pki_types::PrivateKeyDer};
 
-use crate::stage::{NOW, Signer::Ec, Stage, refused};
+use crate::fixture::{NOW, Signer::Ec, Fixture, assert_rejected};
 
 const URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const SECRET: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
@@ -21,15 +21,15 @@ async fn rerun(test: &str, variables: &[(&str, &str)]) {
 
 #[tokio::test]
 async fn https_needs_a_trusted_root_and_the_right_name() {
-    if let Ok(words) = env::var(CASE) {
-        let mut stage = Stage::new().await;
-        stage.verifier = Verifier::new(vec![env::var("ISSUER").unwrap()]);
-        let verdict = stage.verify(&env::var("TOKEN").unwrap(), NOW).await;
-        return if words.is_empty() { drop(verdict.unwrap()) } else { refused(verdict, &words) };
+    if let Ok(expected) = env::var(CASE) {
+        let mut fixture = Fixture::new().await;
+        fixture.verifier = Verifier::new(vec![env::var("ISSUER").unwrap()]);
+        let verdict = fixture.verify(&env::var("TOKEN").unwrap(), NOW).await;
+        return if expected.is_empty() { drop(verdict.unwrap()) } else { assert_rejected(verdict, &expected) };
     }
     let [good, other] =
         ["127.0.0.1", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
-    for (server, roots, words) in [
+    for (server, roots, expected) in [
         (&good, good.cert.pem(), ""),
         (&good, other.cert.pem(), "invalid peer certificate"),
         (&other, other.cert.pem(), "not valid for name"),
@@ -43,47 +43,47 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![server.cert.der().clone()], key);
-        let stage = Stage::start(Some(Arc::new(config.unwrap()).into())).await;
+        let fixture = Fixture::start(Some(Arc::new(config.unwrap()).into())).await;
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, roots).unwrap();
-        let token = Ec.token(&stage.claims(NOW));
+        let token = Ec.token(&fixture.claims(NOW));
         let roots = file.path().to_str().unwrap();
-        let variables = [(CASE, words), ("ISSUER", &stage.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
+        let variables = [(CASE, expected), ("ISSUER", &fixture.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
         rerun("https_needs", &variables).await;
     }
 }
 
 #[tokio::test]
-async fn a_job_without_a_token_is_told_why() {
-    if let Ok(words) = env::var(CASE) {
-        return refused(github_token("a:b", |cause, _| panic!("retried after {cause}")).await, &words);
+async fn token_request_errors_name_the_cause() {
+    if let Ok(expected) = env::var(CASE) {
+        return assert_rejected(github_token("a:b", |cause, _| panic!("retried after {cause}")).await, &expected);
     }
-    let stage = Stage::new().await;
-    stage.answer("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
-    stage.answer("/empty?v=2&audience=a%3Ab", "200 OK", "\"eyJ\"");
-    rerun("a_job_without", &[(CASE, "id-token: write")]).await;
-    for (path, secret, words) in [
+    let fixture = Fixture::new().await;
+    fixture.answer("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
+    fixture.answer("/empty?v=2&audience=a%3Ab", "200 OK", "\"eyJ\"");
+    rerun("token_request_errors", &[(CASE, "id-token: write")]).await;
+    for (path, secret, expected) in [
         ("/denied", "", "REQUEST_TOKEN is not set"),
         ("/denied", "eyJ\n", "invalid request"),
         ("/denied", "eyJ", "answered 401"),
         ("/empty?v=2", "eyJ", "contains no token"),
     ] {
-        rerun("a_job_without", &[(CASE, words), (URL, &format!("{}{path}", stage.url)), (SECRET, secret)])
+        rerun("token_request_errors", &[(CASE, expected), (URL, &format!("{}{path}", fixture.url)), (SECRET, secret)])
             .await;
     }
 }
 
 #[tokio::test]
 async fn temporary_failures_are_retried_with_pauses() {
-    if let Ok(words) = env::var(CASE) {
+    if let Ok(expected) = env::var(CASE) {
         // Pause the clock only for retry delays and for an unresponsive server, so that real responses do not time out.
-        let is_silent = words.contains("no answer");
+        let is_silent = expected.contains("no answer");
         let pauses = RefCell::new(Vec::new());
         if is_silent {
             tokio::time::pause();
         }
         let on_retry = |cause: &str, pause: Duration| {
-            assert!(cause.contains(&words), "{cause}");
+            assert!(cause.contains(&expected), "{cause}");
             pauses.borrow_mut().push(pause.as_secs());
             if !is_silent {
                 tokio::spawn(async move {
@@ -97,15 +97,15 @@ async fn temporary_failures_are_retried_with_pauses() {
         assert!(matches!(result, Err(oidc::Error::GithubUnavailable { attempts: 6, .. })), "{result:?}");
         return assert_eq!(*pauses.borrow(), [1, 2, 4, 8, 8]);
     }
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut cases = vec![("no answer within 20 s", format!("http://{}/", silent.local_addr().unwrap()))];
     for status in ["403", "429", "500", "503"] {
-        stage.answer(&format!("/{status}?audience=a"), &format!("{status} No"), "");
-        cases.push((status, format!("{}/{status}", stage.url)));
+        fixture.answer(&format!("/{status}?audience=a"), &format!("{status} No"), "");
+        cases.push((status, format!("{}/{status}", fixture.url)));
     }
-    for (words, url) in cases {
-        rerun("temporary_failures", &[(CASE, words), (URL, &url), (SECRET, "eyJ")]).await;
+    for (expected, url) in cases {
+        rerun("temporary_failures", &[(CASE, expected), (URL, &url), (SECRET, "eyJ")]).await;
     }
 }
 

@@ -2,6 +2,6 @@
 
 mod claims;
 mod environment;
+mod fixture;
 mod issuers;
 mod mutations;
-mod stage;

@@ -4,25 +4,25 @@ use oidc::Error;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
-use crate::stage::{
+use crate::fixture::{
     AUDIENCE, NOW,
     Signer::{Ec, Rsa},
-    Stage,
+    Fixture,
 };
 
 const SEED: u64 = 7519;
 
 /// Variants of `text`, each with one or two short byte ranges replaced.
 fn variants(text: &str) -> impl Iterator<Item = Vec<u8>> {
-    let mut chance = StdRng::seed_from_u64(SEED);
+    let mut rng = StdRng::seed_from_u64(SEED);
     let original = text.as_bytes();
     let all = std::iter::repeat_with(move || {
         let mut bytes = original.to_vec();
-        for _ in 0..chance.random_range(1..=2) {
-            let [to, from] = [(); 2].map(|()| chance.random_range(0..bytes.len()));
-            let length = chance.random_range(1..20).min(bytes.len() - to.max(from));
-            match chance.random_range(0..5) {
-                0 => bytes[to] = chance.random(),
+        for _ in 0..rng.random_range(1..=2) {
+            let [to, from] = [(); 2].map(|()| rng.random_range(0..bytes.len()));
+            let length = rng.random_range(1..20).min(bytes.len() - to.max(from));
+            match rng.random_range(0..5) {
+                0 => bytes[to] = rng.random(),
                 1 => bytes[to] ^= 1,
                 2 => bytes.copy_within(from..from + length, to),
                 3 => bytes.insert(to, bytes[from]),
@@ -36,40 +36,40 @@ fn variants(text: &str) -> impl Iterator<Item = Vec<u8>> {
 
 #[tokio::test]
 async fn no_changed_token_is_accepted() {
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     for signer in [Rsa, Ec] {
         let mut forged = 0;
-        for bytes in variants(&signer.token(&stage.claims(NOW))).take(5000) {
+        for bytes in variants(&signer.token(&fixture.claims(NOW))).take(5000) {
             let token = String::from_utf8_lossy(&bytes);
-            forged += usize::from(stage.verify(&token, NOW).await.expect_err(&token) == Error::Signature);
+            forged += usize::from(fixture.verify(&token, NOW).await.expect_err(&token) == Error::Signature);
         }
         assert!(forged > 100, "{forged}");
     }
-    assert_eq!(stage.requests(), 2);
+    assert_eq!(fixture.requests(), 2);
 }
 
 #[tokio::test]
 async fn signed_claims_are_accepted_only_within_the_rules() {
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     let mut accepted = 0;
-    for bytes in variants(&stage.claims(NOW).to_string()).take(4000) {
-        let Ok(found) = stage.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else { continue };
+    for bytes in variants(&fixture.claims(NOW).to_string()).take(4000) {
+        let Ok(found) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else { continue };
         accepted += 1;
-        let said: Value = serde_json::from_slice(&bytes).unwrap();
-        assert!(said["iss"] == stage.url && said["aud"] == AUDIENCE && said["jti"] == found.id, "{said}");
-        let [issued, ends] = ["iat", "exp"].map(|name| said[name].as_f64().unwrap() as u64);
-        assert!(issued <= NOW + 300 && ends > NOW && ends - issued <= 86_400, "{said}");
+        let claims: Value = serde_json::from_slice(&bytes).unwrap();
+        assert!(claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == found.id, "{claims}");
+        let [issued, ends] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap() as u64);
+        assert!(issued <= NOW + 300 && ends > NOW && ends - issued <= 86_400, "{claims}");
     }
     assert!(accepted > 50, "{accepted}");
 }
 
 #[tokio::test]
 async fn no_changed_key_verifies_a_token() {
-    let stage = Stage::new().await;
+    let fixture = Fixture::new().await;
     let key = Ec.jwk();
     for (day, bytes) in (0..500).zip(variants(&json!({ "keys": [key] }).to_string())) {
-        stage.answer("/keys", "200 OK", &bytes);
-        if stage.after(day * 86_400, Ec).await.is_ok() {
+        fixture.answer("/keys", "200 OK", &bytes);
+        if fixture.verify_at(day * 86_400, Ec).await.is_ok() {
             let text = String::from_utf8_lossy(&bytes);
             assert!(["x", "y"].iter().all(|name| text.contains(&key[name].to_string())), "{text}");
         }

@@ -51,11 +51,11 @@ impl Script {
         let probed = time::timeout(TEST_TIMEOUT, async {
             self.prober().probe(&self.spec(&[], timeout), address()).await
         });
-        let said = probed
+        let result = probed
             .await
             .expect("a probe ends within its own time-out")
             .map_err(|failure| failure.to_string());
-        said.map_err(|words| words.replace(&self.program.display().to_string(), "check"))
+        result.map_err(|message| message.replace(&self.program.display().to_string(), "check"))
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -64,7 +64,7 @@ impl Script {
 
     /// Waits until the script has recorded `count` pids, one per line.
     async fn pids(&self, count: usize) -> Vec<u32> {
-        until("the script has written its processes down", || {
+        until("the script has recorded its pids", || {
             let text = fs::read_to_string(self.file("pids")).unwrap_or_default();
             let pids: Vec<u32> = text.lines().filter_map(|line| line.parse().ok()).collect();
             (pids.len() == count).then_some(pids)
@@ -77,10 +77,10 @@ fn address() -> SocketAddr {
     ([127, 0, 0, 1], 8080).into()
 }
 
-async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
         assert!(
@@ -98,14 +98,14 @@ fn state(pid: u32) -> Option<char> {
 }
 
 /// Waits until the processes have exited. Orphans may remain zombies, but our own children must be reaped.
-async fn gone(pids: &[u32]) {
+async fn wait_for_exit(pids: &[u32]) {
     until(&format!("processes {pids:?} are gone"), || {
         pids.iter().all(|pid| matches!(state(*pid), None | Some('Z'))).then_some(())
     })
     .await;
 }
 
-fn children_of_ours() -> Vec<u32> {
+fn own_children() -> Vec<u32> {
     let is_ours = |pid: &u32| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
@@ -117,15 +117,15 @@ fn children_of_ours() -> Vec<u32> {
 }
 
 #[tokio::test]
-async fn code_0_passes_with_the_environment_and_the_arguments_as_told() {
+async fn command_gets_environment_and_arguments() {
     let script = Script::new(r#"[ "$PORT/$1/$#/$HOME" = '8080/a b; exit 9/2/' ] || exit 7"#);
     let spec = script.spec(&["a b; exit 9", "second"], TEST_TIMEOUT);
     assert_eq!(script.prober().probe(&spec, address()).await, Ok(()));
 }
 
 #[tokio::test]
-async fn the_last_line_is_the_reason_whichever_output_it_is_on() {
-    for (body, words) in [
+async fn failure_includes_last_output_line() {
+    for (body, message) in [
         ("exit 3", "check exited with code 3"),
         ("echo one; echo 'queue is stuck'; echo; exit 1", "check exited with code 1: queue is stuck"),
         ("echo one; echo 'disk full' >&2; exit 1", "check exited with code 1: disk full"),
@@ -134,19 +134,19 @@ async fn the_last_line_is_the_reason_whichever_output_it_is_on() {
         ("echo dying; kill -9 $$", "check was killed by signal 9: dying"),
         ("yes x | head -c 300000; echo last; exit 1", "check exited with code 1: last"),
     ] {
-        assert_eq!(Script::new(body).probe(TEST_TIMEOUT).await, Err(words.into()), "{body}");
+        assert_eq!(Script::new(body).probe(TEST_TIMEOUT).await, Err(message.into()), "{body}");
     }
 }
 
 #[tokio::test]
-async fn what_cannot_be_run_says_why() {
+async fn spawn_errors_are_reported_as_not_run() {
     let prober = bare();
     let run = async |program: &str| {
         let spec = ProbeSpec::Command { argv: vec![program.to_owned()], timeout: TEST_TIMEOUT };
         prober.probe(&spec, address()).await
     };
     // These errors must not count as failures of the service.
-    let not_run = |words: &str| Err(ProbeFailure::NotRun(words.into()));
+    let not_run = |message: &str| Err(ProbeFailure::NotRun(message.into()));
     assert_eq!(run("/nowhere/check").await, not_run("run /nowhere/check: there is no such program"));
     assert_eq!(run("/dev/null").await, not_run("run /dev/null: permission denied"));
     let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: TEST_TIMEOUT }, address()).await;
@@ -157,7 +157,7 @@ const HANGS: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & ech
                      echo 'asks the database'; echo $$ >> $DIR/pids; wait";
 
 #[tokio::test]
-async fn one_that_hangs_is_killed_with_all_that_it_started() {
+async fn timeout_kills_command_and_children() {
     let script = Script::new(HANGS);
     let mut timeout = Duration::from_millis(250);
     // On a busy machine, the script needs longer to reach the point where it hangs.
@@ -172,30 +172,30 @@ async fn one_that_hangs_is_killed_with_all_that_it_started() {
         );
     }
     let pids = script.pids(3).await;
-    gone(&pids).await;
+    wait_for_exit(&pids).await;
     until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
-    until("no child is left", || (!children_of_ours().contains(&pids[2])).then_some(())).await;
+    until("no child is left", || (!own_children().contains(&pids[2])).then_some(())).await;
 }
 
 #[tokio::test]
-async fn what_it_leaves_behind_in_its_group_is_killed_and_not_waited_for() {
+async fn leftover_group_members_are_killed() {
     // The background process keeps the pipe open, so the probe must not wait for EOF.
     let script = Script::new("sleep 1000 & echo $! >> $DIR/pids; echo fine; exit 0");
     assert_eq!(script.probe(TEST_TIMEOUT).await, Ok(()));
-    gone(&script.pids(1).await).await;
+    wait_for_exit(&script.pids(1).await).await;
 }
 
 #[tokio::test]
-async fn one_that_fled_its_group_does_not_hold_the_answer_back() {
+async fn detached_child_does_not_delay_result() {
     let script = Script::new("setsid sleep 1000 & echo $! >> $DIR/pids; echo fled; exit 4");
     assert_eq!(script.probe(TEST_TIMEOUT).await, Err("check exited with code 4: fled".into()));
-    let fled = script.pids(1).await;
-    let fled = rustix::process::Pid::from_raw(fled[0].cast_signed()).expect("a process");
-    let _ = rustix::process::kill_process(fled, rustix::process::Signal::KILL);
+    let detached = script.pids(1).await;
+    let detached = rustix::process::Pid::from_raw(detached[0].cast_signed()).expect("a process");
+    let _ = rustix::process::kill_process(detached, rustix::process::Signal::KILL);
 }
 
 #[tokio::test]
-async fn there_is_never_more_than_one_at_a_time() {
+async fn commands_run_one_at_a_time() {
     let script = Script::new("mkdir $DIR/one || exit 9; echo x >> $DIR/runs; sleep 0.05; rmdir $DIR/one");
     let prober = Arc::new(script.prober());
     let spec = script.spec(&[], TEST_TIMEOUT);
@@ -212,24 +212,24 @@ async fn there_is_never_more_than_one_at_a_time() {
 }
 
 #[tokio::test]
-async fn one_that_is_given_up_leaves_nothing_behind_and_the_next_one_runs() {
+async fn cancelled_probe_cleans_up_and_unblocks_next() {
     let script = Script::new(&format!("[ -e $DIR/pids ] && exit 0; {HANGS}"));
     let prober = Arc::new(script.prober());
     let spec = script.spec(&[], TEST_TIMEOUT);
-    let asked = tokio::spawn({
+    let task = tokio::spawn({
         let prober = prober.clone();
         let spec = spec.clone();
         async move { prober.probe(&spec, address()).await }
     });
     let pids = script.pids(3).await;
-    asked.abort();
-    gone(&pids).await;
+    task.abort();
+    wait_for_exit(&pids).await;
     until("the program itself was reaped", || state(pids[2]).is_none().then_some(())).await;
     assert_eq!(prober.probe(&spec, address()).await, Ok(()));
 }
 
 #[tokio::test]
-async fn it_runs_where_and_as_whom_it_is_told() {
+async fn command_uses_configured_user_and_directory() {
     // Switching to the current user needs no privileges.
     let uid = rustix::process::getuid().as_raw();
     let gid = rustix::process::getgid().as_raw();
@@ -245,7 +245,7 @@ async fn it_runs_where_and_as_whom_it_is_told() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_to_be_given_is_the_reason() {
+async fn context_error_is_reported() {
     let prober = ServiceProber::new(|| Err("there is no user www on this host".to_owned()));
     let spec = ProbeSpec::Command { argv: vec!["/bin/true".into()], timeout: TEST_TIMEOUT };
     let failed = prober.probe(&spec, address()).await.map_err(|failure| failure.to_string());

@@ -35,7 +35,7 @@ fn grpc(service: Option<&str>, timeout: Duration) -> ProbeSpec {
 }
 
 #[tokio::test]
-async fn a_server_that_serves_passes_as_a_whole_and_by_name() {
+async fn serving_status_passes_for_server_and_service() {
     let health = health().await;
     assert_eq!(probe(&grpc(None, TEST_TIMEOUT), health.address).await, Ok(()));
     health.reporter.set_service_status("shop.Cart", ServingStatus::Serving).await;
@@ -43,7 +43,7 @@ async fn a_server_that_serves_passes_as_a_whole_and_by_name() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_serve_says_so() {
+async fn not_serving_status_fails() {
     let health = health().await;
     health.reporter.set_service_status("", ServingStatus::NotServing).await;
     let refused = Err("gRPC health: not serving".to_owned());
@@ -56,14 +56,14 @@ async fn a_server_that_does_not_serve_says_so() {
 }
 
 #[tokio::test]
-async fn a_service_that_the_server_does_not_know_fails() {
+async fn unknown_service_fails() {
     let health = health().await;
     let refused = Err("gRPC health of shop.Crat: no such service".to_owned());
     assert_eq!(probe(&grpc(Some("shop.Crat"), TEST_TIMEOUT), health.address).await, refused);
 }
 
 #[tokio::test]
-async fn a_server_without_the_health_service_says_what_is_missing() {
+async fn missing_health_service_is_reported() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
     let task = tokio::spawn(async move {
@@ -79,21 +79,21 @@ async fn a_server_without_the_health_service_says_what_is_missing() {
 type NoService = tonic_health::pb::health_server::HealthServer<tonic_health::server::HealthService>;
 
 #[tokio::test]
-async fn where_something_else_or_nobody_listens_it_fails() {
+async fn closed_port_or_http1_server_fails() {
     let address = unused_address().await;
     let refused = Err(format!("connect to {address}: connection refused"));
     assert_eq!(probe(&grpc(None, TEST_TIMEOUT), address).await, refused);
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
-    let failure = probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("HTTP/1.1 is no gRPC");
+    let failure = probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("not a gRPC server");
     assert!(failure.starts_with("gRPC health: "), "{failure}");
 }
 
 #[tokio::test]
-async fn a_silent_server_is_left_when_the_time_is_over() {
+async fn unresponsive_server_times_out() {
     // The kernel accepts connections, but the server never responds.
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
     let timeout = Duration::from_millis(100);
-    let failure = probe(&grpc(None, timeout), address).await.expect_err("nobody answered");
+    let failure = probe(&grpc(None, timeout), address).await.expect_err("no response");
     assert!(failure.ends_with("within 100 ms"), "{failure}");
 }

@@ -87,7 +87,7 @@ async fn a_script_passes_the_contract() {
 }
 
 #[tokio::test]
-async fn the_program_gets_its_arguments_the_action_and_the_target() {
+async fn program_gets_arguments_action_and_target() {
     let script = Script::new(
         r#"echo "$*" $DEPLOYINATOR_SERVICE $DEPLOYINATOR_HOST $DEPLOYINATOR_TARGET $DEPLOYINATOR_TARGET_IP $DEPLOYINATOR_TARGET_PORT >seen"#,
     );
@@ -99,7 +99,7 @@ async fn the_program_gets_its_arguments_the_action_and_the_target() {
 }
 
 #[tokio::test]
-async fn the_calls_of_both_sides_run_one_at_a_time_and_in_order() {
+async fn calls_sharing_a_queue_run_in_order() {
     let script = Script::new("echo begin $1 >>calls; sleep 0.1; echo end $1 >>calls");
     let queue = CallQueue::default();
     let [a, b] = [(); 2].map(|()| balancer(script.program(TABLE), &queue));
@@ -111,7 +111,7 @@ async fn the_calls_of_both_sides_run_one_at_a_time_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_hang_fails_the_waiting_calls_of_the_same_action_at_once() {
+async fn timeout_fails_queued_calls_of_same_action() {
     let script = Script::new("echo $1 >>calls; [ $1 = join ] && exit; echo connecting >&2; sleep 600");
     let program = Program { timeout: Duration::from_secs(2), ..script.program(TABLE) };
     let balancer = balancer(program, &CallQueue::default());
@@ -133,25 +133,25 @@ async fn a_hang_fails_the_waiting_calls_of_the_same_action_at_once() {
 }
 
 #[tokio::test]
-async fn only_an_idle_host_reuses_an_answer_and_only_a_good_one() {
+async fn only_idle_hosts_reuse_in_service_result() {
     let files = Files::new(&format!("echo $1 >>calls\n{FILES}"));
     let one = target(1);
     let idle = Duration::from_secs(9);
-    let asks = async |age| {
+    let query = async |age| {
         let before = files.0.lines("calls").len();
         let (health, _) = files.1.health_within(&one, age).await.unwrap();
         (health, before < files.0.lines("calls").len())
     };
-    assert_eq!(asks(idle).await, (TargetHealth::Absent, true));
-    assert_eq!(asks(idle).await, (TargetHealth::Absent, true));
+    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
+    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
     files.1.join(&one).await.unwrap();
-    assert_eq!(asks(idle).await, (TargetHealth::InService, true));
-    assert_eq!(asks(idle).await, (TargetHealth::InService, false));
-    assert_eq!(asks(MAX_AGE_DURING_CHANGE).await, (TargetHealth::InService, true));
+    assert_eq!(query(idle).await, (TargetHealth::InService, true));
+    assert_eq!(query(idle).await, (TargetHealth::InService, false));
+    assert_eq!(query(MAX_AGE_DURING_CHANGE).await, (TargetHealth::InService, true));
     files.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= HEALTH_CACHE_TTL);
-    assert_eq!(asks(idle).await, (TargetHealth::InService, true));
+    assert_eq!(query(idle).await, (TargetHealth::InService, true));
     files.1.leave(&one).await.unwrap();
-    assert_eq!(asks(idle).await, (TargetHealth::Absent, true));
+    assert_eq!(query(idle).await, (TargetHealth::Absent, true));
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ async fn a_check_fails_with_cause_and_fix() {
 }
 
 #[tokio::test]
-async fn a_program_that_cannot_start_is_a_permanent_fault_and_an_obstacle() {
+async fn unstartable_program_is_a_permanent_fault() {
     let script = Script::new("");
     assert_eq!(script.program(TABLE).obstacle(), None);
     for (name, expected) in [
@@ -196,7 +196,7 @@ async fn a_program_that_cannot_start_is_a_permanent_fault_and_an_obstacle() {
 }
 
 #[test]
-fn a_reason_follows_the_word() {
+fn health_output_may_include_a_reason() {
     assert_eq!(
         parse_health("unused  no listener\n"),
         Ok(TargetHealth::Unused { reason: "no listener".into() })

@@ -66,7 +66,8 @@ fn api_error(path: &str, status: u16) -> String {
 async fn only_a_destroyed_droplet_is_terminated() {
     let script = Script::new("");
     let h1 = "h1 10.0.0.1 nyc3 1595356664 Present";
-    let (h2, h2_gone) = ("h2 10.0.0.2 nyc3 1595356664 Present", "h2 10.0.0.2 nyc3 1595356664 Terminated");
+    let h2 = "h2 10.0.0.2 nyc3 1595356664 Present";
+    let h2_gone = "h2 10.0.0.2 nyc3 1595356664 Terminated";
     let with = async |others: &[Value]| {
         script.write("list", &json!([&[droplet(1, 1, "active")], others].concat()).to_string());
         run(&script, DOCTL, "droplets web").await.unwrap()

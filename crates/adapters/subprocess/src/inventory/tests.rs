@@ -98,7 +98,7 @@ async fn bad_output_terminates_no_host_and_is_a_notice() {
 }
 
 #[tokio::test]
-async fn the_output_of_a_failed_run_is_ignored_and_the_zone_is_kept() {
+async fn failed_run_is_ignored_and_zone_is_kept() {
     let (script, inventory) = listing(&[r#"{"host": "h1", "address": "10.0.0.1", "zone": "a"}"#, H2_GONE]);
     assert_eq!(inventory.own_zone().await.as_deref(), Some("a"));
     script.replace("cat hosts; echo page 2 failed >&2; exit 1");
@@ -116,7 +116,7 @@ async fn without_tls_only_loopback_is_accepted() {
 }
 
 #[tokio::test]
-async fn a_cached_termination_does_not_apply_to_a_new_host_of_the_same_name() {
+async fn cached_termination_ignores_reused_host_name() {
     let (script, inventory) = listing(&[H1, H2_GONE]);
     assert_eq!(inventory.confirm_terminated(h2()).await.unwrap(), h2());
     script.write("hosts", &[H1, H2, H2_GONE].join("\n"));
@@ -146,7 +146,7 @@ async fn callers_share_a_run_and_only_an_infrequent_one_waits() {
 }
 
 #[tokio::test]
-async fn an_unlisted_host_is_a_notice_of_the_leader() {
+async fn only_leader_reports_unlisted_hosts() {
     let (_script, inventory) = listing(&[H1]);
     let notice = async || {
         inventory.confirm_terminated(h2()).await.unwrap();

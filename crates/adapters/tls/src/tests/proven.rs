@@ -44,14 +44,14 @@ impl Notary for FakeNotary {
     }
 }
 
-struct World {
+struct Fixture {
     dir: tempfile::TempDir,
     ca: Authority,
     /// The names of the peers that created a proof, in order.
     proofs: Arc<Mutex<Vec<&'static str>>>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&host("prod")).unwrap();
@@ -75,13 +75,13 @@ impl World {
         self.proofs.lock().unwrap().clear();
         let (address, served) = serve(self.credentials(agent)).await;
         read_greeting(Connector::new(caller), address).await?;
-        served.await.unwrap().unwrap().map_err(|distrust| distrust.to_string())
+        served.await.unwrap().unwrap().map_err(|error| error.to_string())
     }
 }
 
 #[tokio::test]
-async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
-    let world = World::new();
+async fn proofs_are_sent_once_and_in_safe_order() {
+    let fixture = Fixture::new();
     for (caller, agent, proofs, expected) in [
         ("h2", "h1", &["h2", "h1"][..], "owner: Host"),
         ("h2", "h1", &[], "owner: Host"),
@@ -90,31 +90,31 @@ async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
         ("job", "liar", &["liar"], "it lies"),
         ("h2", "job", &["h2", "job"], "not of a host"),
     ] {
-        let ended = format!("{:?}", world.call(world.credentials(caller), agent).await);
-        assert!(ended.contains(expected), "{caller} calls {agent}: {ended}");
-        assert_eq!(*world.proofs.lock().unwrap(), proofs, "{caller} calls {agent}");
+        let outcome = format!("{:?}", fixture.call(fixture.credentials(caller), agent).await);
+        assert!(outcome.contains(expected), "{caller} calls {agent}: {outcome}");
+        assert_eq!(*fixture.proofs.lock().unwrap(), proofs, "{caller} calls {agent}");
     }
 }
 
 #[tokio::test]
-async fn a_ca_beside_keys_names_people_and_no_hosts() {
-    let world = World::new();
-    let key = world.credentials("h1").own_key().unwrap();
-    let ann = issue(&world.ca, Kind::Person, "ann", world.dir.path());
-    assert!(world.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
-    assert_eq!(world.call(ann.clone().trusting(vec![key]), "h1").await, Ok(Identity::Certified(ann.name())));
-    let h2 = issue(&world.ca, Kind::Host, "h2", world.dir.path()).trusting(vec![key]);
-    assert!(world.call(h2, "h1").await.unwrap_err().contains("not of a person"));
+async fn ca_with_self_signed_keys_certifies_only_people() {
+    let fixture = Fixture::new();
+    let key = fixture.credentials("h1").own_key().unwrap();
+    let ann = issue(&fixture.ca, Kind::Person, "ann", fixture.dir.path());
+    assert!(fixture.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
+    assert_eq!(fixture.call(ann.clone().trusting(vec![key]), "h1").await, Ok(Identity::Certified(ann.name())));
+    let h2 = issue(&fixture.ca, Kind::Host, "h2", fixture.dir.path()).trusting(vec![key]);
+    assert!(fixture.call(h2, "h1").await.unwrap_err().contains("not of a person"));
 }
 
 #[tokio::test]
-async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
-    let world = World::new();
-    let h1 = world.credentials("h1");
+async fn renewal_is_signed_and_waits_for_acceptance() {
+    let fixture = Fixture::new();
+    let h1 = fixture.credentials("h1");
     let mut announced = Vec::new();
     let old = h1.own_key();
     for is_known in [false, true] {
-        assert_eq!(world.credentials("h1").own_key(), old);
+        assert_eq!(fixture.credentials("h1").own_key(), old);
         let announce = |renewal| {
             announced.push(renewal);
             async move { is_known }
@@ -122,7 +122,7 @@ async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
         assert_eq!(h1.renew(announce).await.unwrap(), is_known);
     }
     assert!(announced.iter().all(|renewal| renewal.keys().unwrap().map(Some) == [old, h1.own_key()]));
-    assert_eq!(world.credentials("h1").own_key(), h1.own_key());
+    assert_eq!(fixture.credentials("h1").own_key(), h1.own_key());
     announced[0].keys[1].0[0] ^= 1;
     assert_eq!(announced[0].keys(), None);
 
@@ -133,18 +133,18 @@ async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
 }
 
 #[tokio::test]
-async fn an_agent_whose_key_the_user_names_needs_no_proof() {
-    let world = World::new();
-    let job = world.credentials("job").trusting(world.credentials("h1").own_key().into_iter().collect());
-    world.call(job.clone(), "h1").await.unwrap();
-    assert_eq!(*world.proofs.lock().unwrap(), ["job"]);
-    assert!(world.call(job, "liar").await.unwrap_err().contains("it lies"));
+async fn pinned_agent_key_needs_no_proof() {
+    let fixture = Fixture::new();
+    let job = fixture.credentials("job").trusting(fixture.credentials("h1").own_key().into_iter().collect());
+    fixture.call(job.clone(), "h1").await.unwrap();
+    assert_eq!(*fixture.proofs.lock().unwrap(), ["job"]);
+    assert!(fixture.call(job, "liar").await.unwrap_err().contains("it lies"));
 }
 
 #[tokio::test]
-async fn a_ca_beside_keys_that_is_of_no_use_is_warned_of_and_stops_no_host() {
-    let world = World::new();
-    let file = world.dir.path().join("ca/ca.crt");
+async fn unusable_ca_warns_without_blocking_hosts() {
+    let fixture = Fixture::new();
+    let file = fixture.dir.path().join("ca/ca.crt");
     let warning = |fleet, days: u64| {
         crate::ca_warning(&file, fleet, std::time::Duration::from_hours(24 * days)).unwrap()
     };
@@ -157,6 +157,6 @@ async fn a_ca_beside_keys_that_is_of_no_use_is_warned_of_and_stops_no_host() {
         [ca.not_before, ca.not_after] = [year, year + 1].map(|year| rcgen::date_time_ymd(year, 1, 1));
         std::fs::write(&file, ca.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
         assert_eq!(warning("prod", 14).as_deref(), expected);
-        world.call(world.credentials("h2"), "h1").await.unwrap();
+        fixture.call(fixture.credentials("h2"), "h1").await.unwrap();
     }
 }

@@ -49,7 +49,7 @@ async fn indices(store: &mut Store) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn what_was_told_to_be_durable_survives_a_loss_of_power_and_what_was_not_may_not() {
+async fn acknowledged_entries_survive_power_loss() {
     let disk = Disk::default();
     let mut live = store(&disk);
     let ack = append(&mut live, 0).await;
@@ -58,20 +58,20 @@ async fn what_was_told_to_be_durable_survives_a_loss_of_power_and_what_was_not_m
 
     disk.hold_flushes(true);
     let mut ack = append(&mut live, 1).await;
-    assert_eq!(indices(&mut live).await, [0, 1], "the peers cannot get it before it is durable here");
+    assert_eq!(indices(&mut live).await, [0, 1], "entries must be readable before the flush");
     disk.wait_for_blocked_flush();
     assert!(
         timeout(Duration::ZERO, &mut ack).await.is_err(),
         "it was called durable before the flush had ended"
     );
-    assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0], "this disk flushes by itself");
+    assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0], "unflushed data must be lost");
     disk.hold_flushes(false);
     with_timeout(ack).await.unwrap();
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn entries_are_appended_and_committed_during_a_flush_and_go_with_the_next() {
+async fn writes_during_flush_join_the_next_flush() {
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
@@ -96,7 +96,7 @@ async fn entries_are_appended_and_committed_during_a_flush_and_go_with_the_next(
 }
 
 #[tokio::test]
-async fn who_waits_when_the_store_is_closed_is_told() {
+async fn flush_after_close_fails() {
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
@@ -121,7 +121,7 @@ fn in_background<T: Send + 'static>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_vote_that_is_durable_is_so_with_all_that_was_appended_before_it() {
+async fn saving_vote_flushes_earlier_entries() {
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
@@ -142,7 +142,7 @@ async fn a_vote_that_is_durable_is_so_with_all_that_was_appended_before_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_truncated_or_purged_while_its_flush_is_under_way_stays_so() {
+async fn truncate_and_purge_during_flush_persist() {
     let disk = Disk::default();
     let mut live = store(&disk);
     for index in 0..3 {
@@ -166,7 +166,7 @@ async fn what_is_truncated_or_purged_while_its_flush_is_under_way_stays_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_that_is_closed_while_a_flush_is_under_way_lets_it_end_and_tells_whoever_waits() {
+async fn close_lets_running_flush_finish() {
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
@@ -192,12 +192,12 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     // This thread is not a runtime worker, so it may block.
     let other = other.recv_timeout(Duration::from_secs(10));
     disk.hold_flushes(false);
-    other.expect("the only worker stands still");
+    other.expect("the only worker is blocked");
     with_timeout(voted).await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn the_file_is_never_far_behind() {
+async fn unflushed_entries_are_bounded() {
     let disk = Disk::default();
     let database = Database::builder().create_with_backend(disk.clone()).unwrap();
     let mut unflushed =

@@ -47,7 +47,7 @@ fn service(stage: Stage) -> Option<Service> {
 }
 
 #[tokio::test]
-async fn after_a_reboot_nothing_runs_and_a_migration_that_had_no_end_is_unknown() {
+async fn reboot_leaves_service_stopped_migration_unknown() {
     let me = processes::identify(std::process::id()).unwrap();
     let keeper = reopened(|record| {
         record.boot = "another boot".to_owned();
@@ -63,15 +63,15 @@ async fn after_a_reboot_nothing_runs_and_a_migration_that_had_no_end_is_unknown(
 }
 
 #[tokio::test]
-async fn a_process_that_ended_unseen_exited_with_an_unknown_code() {
+async fn unobserved_exit_has_unknown_code() {
     let keeper = reopened(|record| record.service = service(Stage::Running(gone()))).await;
     let now = keeper.observation();
     assert!(matches!(now.process, Process::Exited { exit: Exit::Unknown, restarts: 2, .. }), "{now:?}");
-    assert!(keeper.service.restart_at.is_none(), "nobody asked to keep it running");
+    assert!(keeper.service.restart_at.is_none(), "restarts are disabled");
 }
 
 #[tokio::test]
-async fn a_migration_that_was_about_to_start_and_is_not_there_is_unknown() {
+async fn interrupted_migration_start_is_unknown() {
     let keeper =
         reopened(|record| record.push_migration(run(Stage::Begun { session: u32::MAX, ticks: 0 }))).await;
     let now = keeper.observation();
@@ -79,7 +79,7 @@ async fn a_migration_that_was_about_to_start_and_is_not_there_is_unknown() {
 }
 
 #[tokio::test]
-async fn every_change_is_counted_on_over_keepers() {
+async fn change_counter_continues_across_keepers() {
     let keeper = reopened(|record| record.change = 41).await;
     assert_eq!(keeper.observation().change, 42);
 }

@@ -64,7 +64,7 @@ fn all(reader: &mut Reader) -> Vec<String> {
 }
 
 #[test]
-fn attempts_are_read_in_order_and_followed_from_one_to_the_next() {
+fn reader_follows_attempts_in_order() {
     let fixture = Fixture::new();
     let mut reader = fixture.follow();
     assert_eq!(all(&mut reader), [""; 0]);
@@ -84,7 +84,7 @@ fn attempts_are_read_in_order_and_followed_from_one_to_the_next() {
 }
 
 #[test]
-fn a_reader_goes_on_from_every_place_that_another_one_was_at() {
+fn reader_resumes_from_any_position() {
     let fixture = Fixture::new();
     let long = "x".repeat(LINE_LIMIT_BYTES + 100);
     fixture.serve(1, &format!("one\n{long}\ntwo\n"));
@@ -109,7 +109,7 @@ fn a_reader_goes_on_from_every_place_that_another_one_was_at() {
 }
 
 #[test]
-fn labels_tell_the_release_and_whether_it_was_brought_back() {
+fn labels_record_release_and_rollback() {
     let fixture = Fixture::new();
     let old = fixture.dir.path().join("logs/serve-1.1-0000000001.log");
     std::fs::write(old, "before labels\n").unwrap();
@@ -153,7 +153,7 @@ fn labels_tell_the_release_and_whether_it_was_brought_back() {
 }
 
 #[test]
-fn only_what_is_wanted_is_read() {
+fn filter_selects_release_and_attempt() {
     let fixture = Fixture::new();
     for (number, release) in [(1, "dir-aa"), (2, "dir-ab"), (3, "dir-b")] {
         fixture.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
@@ -170,7 +170,7 @@ fn only_what_is_wanted_is_read() {
 }
 
 #[test]
-fn what_was_cut_is_a_gap_of_known_size() {
+fn trimmed_output_is_a_gap_of_known_size() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "");
     let mut reader = fixture.follow();
@@ -198,7 +198,7 @@ fn what_was_cut_is_a_gap_of_known_size() {
 }
 
 #[test]
-fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
+fn slow_reader_sees_each_line_once_or_a_gap() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "");
     let mut reader = fixture.follow();
@@ -224,7 +224,8 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
                         let number: u64 = line.text[..7].parse().unwrap();
                         assert!(last.is_none_or(|last| last < number), "{number} after {last:?}");
                         assert_eq!(line.offset, number * 89);
-                        (last, read) = (Some(number), read + 1);
+                        last = Some(number);
+                        read += 1;
                     }
                 }
                 Read::Gap(gap) => {
@@ -243,7 +244,7 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
 }
 
 #[test]
-fn a_file_system_without_holes_begins_anew_and_says_so() {
+fn trim_by_copy_is_a_gap_of_unknown_size() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "");
     let mut reader = fixture.follow();
@@ -261,7 +262,7 @@ fn a_file_system_without_holes_begins_anew_and_says_so() {
 }
 
 #[test]
-fn attempts_that_are_no_longer_kept_are_a_gap() {
+fn pruned_attempts_are_a_gap() {
     let fixture = Fixture::new();
     fixture.serve(1, "one\ntwo\n");
     let place = Position { attempt: 1, offset: 4 };
@@ -273,17 +274,17 @@ fn attempts_that_are_no_longer_kept_are_a_gap() {
     let rest: Vec<String> = std::iter::once("gap None".to_owned())
         .chain((12..20).map(|number| format!("{number}: attempt {number}")))
         .collect();
-    assert_eq!(all(&mut live), rest, "one that was there all the time");
-    assert_eq!(all(&mut fixture.reader(place, true)), rest, "one that comes back");
+    assert_eq!(all(&mut live), rest, "live reader");
+    assert_eq!(all(&mut fixture.reader(place, true)), rest, "resumed reader");
     assert_eq!(
         all(&mut fixture.follow()),
         rest[1..],
-        "one that begins misses nothing that it could have seen"
+        "a new reader sees no gap"
     );
 }
 
 #[test]
-fn a_line_without_an_end_is_shown_after_some_looks_and_goes_on_after_that() {
+fn partial_line_is_emitted_after_idle_polls() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "prompt> ");
     let mut reader = fixture.follow();
@@ -307,7 +308,7 @@ fn a_line_without_an_end_is_shown_after_some_looks_and_goes_on_after_that() {
 }
 
 #[test]
-fn long_lines_and_bytes_that_are_no_text_are_shown_as_far_as_they_go() {
+fn long_lines_are_cut_and_invalid_utf8_replaced() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "");
     let mut reader = fixture.follow();
@@ -320,7 +321,7 @@ fn long_lines_and_bytes_that_are_no_text_are_shown_as_far_as_they_go() {
 }
 
 #[test]
-fn whoever_does_not_follow_stops_where_the_output_ended_then() {
+fn non_following_reader_stops_at_initial_end() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "one\n");
     let mut reader = fixture.reader(Position::START, false);

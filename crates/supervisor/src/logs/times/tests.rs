@@ -86,7 +86,7 @@ fn the_stored_format_does_not_change() {
 }
 
 #[test]
-fn a_line_has_the_time_of_its_first_byte_and_the_limit_counts_lines_in_range() {
+fn lines_are_filtered_by_time_of_first_byte() {
     let log = Log::with(&[(10, "a\nb"), (20, "b\nc\nd"), (30, "d\n"), (40, "e\n")]);
     assert_eq!(log.all(), ["a@10", "bb@10", "c@20", "dd@20", "e@40"]);
     assert_eq!(log.read(20, 20, ALL), ["c@20", "dd@20"]);
@@ -104,7 +104,7 @@ fn lines_on_both_sides_of_a_clock_step_are_found() {
 }
 
 #[test]
-fn lines_written_without_a_keeper_are_estimated_and_match_any_range_they_may_be_in() {
+fn times_are_estimated_without_a_keeper() {
     let mut log = Log::with(&[(10, "a\n")]);
     log.recorder = None;
     log.write(20, "b\n");
@@ -117,7 +117,7 @@ fn lines_written_without_a_keeper_are_estimated_and_match_any_range_they_may_be_
 }
 
 #[test]
-fn lines_of_an_older_keeper_have_no_time_and_are_shown_unless_known_to_be_too_old() {
+fn untimed_lines_are_shown_unless_too_old() {
     let mut log = Log::unrecorded();
     log.write(20, "a\nb\n");
     assert_eq!(log.read(5, 6, ALL), ["a", "b"]);
@@ -129,7 +129,7 @@ fn lines_of_an_older_keeper_have_no_time_and_are_shown_unless_known_to_be_too_ol
 }
 
 #[test]
-fn damaged_and_torn_marks_cost_only_their_own_precision() {
+fn damaged_marks_affect_only_nearby_lines() {
     let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n"), (50, "e\n")]);
     let times = File::options().write(true).open(log.times()).unwrap();
     times.write_all_at(&[0xff], 2 * 16 + 7).unwrap();
@@ -160,7 +160,7 @@ fn recording_resumes_when_the_file_can_be_written_again() {
 }
 
 #[test]
-fn times_stay_exact_while_the_log_is_cut_and_a_gap_is_reported_only_in_its_range() {
+fn trimming_keeps_exact_times_and_gap_range() {
     let mut log = Log::with(&[]);
     for secs in 1..=5000 {
         log.write(secs, &format!("{secs:99}\n"));
@@ -193,7 +193,7 @@ fn very_many_short_lines_get_coarser_times_within_the_limit() {
 }
 
 #[test]
-fn times_follow_a_log_that_is_copied_to_its_front_or_emptied() {
+fn times_survive_log_copy_and_truncation() {
     let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n")]);
     trim::copy_tail(&log.path, &log.file, 5).unwrap();
     log.recorder.as_mut().unwrap().adjust_after_trim(LIMIT_BYTES);

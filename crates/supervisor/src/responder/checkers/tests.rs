@@ -5,7 +5,7 @@ use super::*;
 const PORT: u16 = 8080;
 
 /// Checks are due every second, with `fall` and `rise` of 2.
-struct Run {
+struct Fixture {
     settings: Settings,
     checkers: Checkers,
 }
@@ -18,7 +18,7 @@ fn origin(source: u8) -> Origin {
     Origin { source: ip(source), listed: true, name: String::new(), port: Some(PORT) }
 }
 
-impl Run {
+impl Fixture {
     fn new() -> Self {
         let settings = Settings {
             listen: (ip(100), 8079).into(),
@@ -58,138 +58,138 @@ impl Run {
 
 #[test]
 fn a_state_is_certain_one_check_after_the_threshold() {
-    let mut run = Run::new();
-    assert_eq!(run.admitted(0.), Progress::Unchecked { admitted: true });
-    run.checks(1, true, &[0., 1.]);
-    assert_eq!(run.admitted(1.5), Progress::Rising);
-    run.checks(1, true, &[2.]);
-    assert_eq!(run.admitted(2.), Progress::InService);
-    run.checks(1, false, &[3., 4.]);
-    assert_eq!(run.draining(4.5), Progress::Falling);
-    run.checks(1, false, &[5., 6.]);
-    assert_eq!(run.draining(7.), Progress::Refused(Duration::from_secs(2)));
-    run.checkers.restart(PORT);
-    assert_eq!(run.admitted(7.), Progress::Rising);
-    assert_eq!(run.draining(7.), Progress::Falling);
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.admitted(0.), Progress::Unchecked { admitted: true });
+    fixture.checks(1, true, &[0., 1.]);
+    assert_eq!(fixture.admitted(1.5), Progress::Rising);
+    fixture.checks(1, true, &[2.]);
+    assert_eq!(fixture.admitted(2.), Progress::InService);
+    fixture.checks(1, false, &[3., 4.]);
+    assert_eq!(fixture.draining(4.5), Progress::Falling);
+    fixture.checks(1, false, &[5., 6.]);
+    assert_eq!(fixture.draining(7.), Progress::Refused(Duration::from_secs(2)));
+    fixture.checkers.restart(PORT);
+    assert_eq!(fixture.admitted(7.), Progress::Rising);
+    assert_eq!(fixture.draining(7.), Progress::Falling);
 }
 
 #[test]
-fn one_failed_check_is_tolerated_as_the_balancer_tolerates_it() {
-    let mut run = Run::new();
-    run.checks(1, true, &[0., 1., 2.]);
-    run.checks(1, false, &[3.]);
-    run.checks(1, true, &[4.]);
-    assert_eq!(run.admitted(4.), Progress::InService);
-    run.checks(1, false, &[5., 6.]);
-    assert_eq!(run.admitted(6.), Progress::Unhealthy("refused".into()));
-    run.checks(1, true, &[7.]);
-    assert_eq!(run.admitted(7.), Progress::Rising);
+fn single_failed_check_is_tolerated() {
+    let mut fixture = Fixture::new();
+    fixture.checks(1, true, &[0., 1., 2.]);
+    fixture.checks(1, false, &[3.]);
+    fixture.checks(1, true, &[4.]);
+    assert_eq!(fixture.admitted(4.), Progress::InService);
+    fixture.checks(1, false, &[5., 6.]);
+    assert_eq!(fixture.admitted(6.), Progress::Unhealthy("refused".into()));
+    fixture.checks(1, true, &[7.]);
+    assert_eq!(fixture.admitted(7.), Progress::Rising);
 }
 
 #[test]
 fn a_burst_of_checks_does_not_shorten_a_drain() {
-    let mut run = Run::new();
-    run.checks(1, false, &[0., 0.1, 0.2, 0.3, 1.9]);
-    assert_eq!(run.draining(1.9), Progress::Falling);
-    run.checks(1, false, &[2.]);
-    assert_eq!(run.draining(2.), Progress::Refused(Duration::ZERO));
+    let mut fixture = Fixture::new();
+    fixture.checks(1, false, &[0., 0.1, 0.2, 0.3, 1.9]);
+    assert_eq!(fixture.draining(1.9), Progress::Falling);
+    fixture.checks(1, false, &[2.]);
+    assert_eq!(fixture.draining(2.), Progress::Refused(Duration::ZERO));
 }
 
 #[test]
-fn a_drain_waits_for_the_slowest_balancer_until_it_falls_silent() {
-    let mut run = Run::new();
-    run.checks(2, true, &[0., 6.]);
+fn drain_waits_for_slowest_active_balancer() {
+    let mut fixture = Fixture::new();
+    fixture.checks(2, true, &[0., 6.]);
     for second in 7..=40 {
-        run.checks(1, false, &[f64::from(second)]);
+        fixture.checks(1, false, &[f64::from(second)]);
         if second == 12 {
-            run.checks(2, false, &[12.]);
+            fixture.checks(2, false, &[12.]);
         }
-        let is_waiting = run.draining(f64::from(second)) == Progress::Falling;
+        let is_waiting = fixture.draining(f64::from(second)) == Progress::Falling;
         assert_eq!(is_waiting, second <= 12 + 4 * 6, "at {second} s");
     }
-    assert_eq!(run.draining(49.), Progress::Unchecked { admitted: false });
+    assert_eq!(fixture.draining(49.), Progress::Unchecked { admitted: false });
 }
 
 #[test]
-fn a_balancer_that_tells_its_view_is_believed_over_the_count() {
-    let mut run = Run::new();
+fn reported_balancer_state_overrides_count() {
+    let mut fixture = Fixture::new();
     for at in [0., 1., 2., 3.] {
-        run.check((origin(1), Some(true)), false, at);
+        fixture.check((origin(1), Some(true)), false, at);
     }
-    assert_eq!(run.draining(3.), Progress::Falling, "its own `fall` is higher");
-    run.check((origin(1), Some(false)), false, 4.);
-    assert_eq!(run.draining(5.), Progress::Refused(Duration::from_secs(1)));
-    run.check((origin(1), Some(true)), false, 5.);
-    run.check((origin(1), Some(false)), false, 6.);
-    assert_eq!(run.draining(6.), Progress::Refused(Duration::ZERO), "a reload restarts the drain");
+    assert_eq!(fixture.draining(3.), Progress::Falling, "its own `fall` is higher");
+    fixture.check((origin(1), Some(false)), false, 4.);
+    assert_eq!(fixture.draining(5.), Progress::Refused(Duration::from_secs(1)));
+    fixture.check((origin(1), Some(true)), false, 5.);
+    fixture.check((origin(1), Some(false)), false, 6.);
+    assert_eq!(fixture.draining(6.), Progress::Refused(Duration::ZERO), "a reload restarts the drain");
     for at in [7., 8., 9., 10.] {
-        run.check((origin(1), Some(false)), true, at);
+        fixture.check((origin(1), Some(false)), true, at);
     }
-    assert_eq!(run.admitted(10.), Progress::Rising, "its own `rise` is higher");
+    assert_eq!(fixture.admitted(10.), Progress::Rising, "its own `rise` is higher");
 }
 
 #[test]
-fn a_single_request_is_no_balancer_and_disturbs_none() {
-    let mut run = Run::new();
-    run.checks(9, true, &[0.]);
-    assert_eq!(run.coverage(0.), Coverage::default());
-    run.checks(1, true, &[10., 11., 12.]);
-    run.checks(9, true, &[12.5]);
-    assert_eq!(run.admitted(12.5), Progress::InService);
+fn one_off_request_is_ignored() {
+    let mut fixture = Fixture::new();
+    fixture.checks(9, true, &[0.]);
+    assert_eq!(fixture.coverage(0.), Coverage::default());
+    fixture.checks(1, true, &[10., 11., 12.]);
+    fixture.checks(9, true, &[12.5]);
+    assert_eq!(fixture.admitted(12.5), Progress::InService);
 }
 
 #[test]
-fn unlisted_clients_are_reported_but_neither_end_nor_delay_a_drain() {
-    let mut run = Run::new();
+fn unlisted_clients_do_not_affect_a_drain() {
+    let mut fixture = Fixture::new();
     let unlisted = |source| (Origin { listed: false, ..origin(source) }, None);
     for at in [0., 1., 2.] {
-        (9..100).for_each(|source| run.check(unlisted(source), false, at));
+        (9..100).for_each(|source| fixture.check(unlisted(source), false, at));
     }
-    assert_eq!(run.draining(2.), Progress::Unchecked { admitted: false });
-    let coverage = run.coverage(2.);
+    assert_eq!(fixture.draining(2.), Progress::Unchecked { admitted: false });
+    let coverage = fixture.coverage(2.);
     assert_eq!((coverage.ports.len(), coverage.unlisted.len()), (0, UNLISTED_LIMIT));
-    run.checks(1, false, &[3., 4., 5.]);
-    run.check(unlisted(9), true, 5.);
-    assert_eq!(run.draining(5.), Progress::Refused(Duration::ZERO));
+    fixture.checks(1, false, &[3., 4., 5.]);
+    fixture.check(unlisted(9), true, 5.);
+    assert_eq!(fixture.draining(5.), Progress::Refused(Duration::ZERO));
 }
 
 #[test]
 fn only_a_lasting_slower_interval_is_reported() {
-    let mut run = Run::new();
-    run.checks(1, true, &[0., 1., 2., 3., 4., 5., 6., 7., 8., 11.]);
-    assert_eq!(run.coverage(11.).slow, BTreeMap::new());
-    run.checks(2, true, &[12., 15., 18., 21., 24., 27., 30., 33., 36.]);
-    assert_eq!(run.coverage(36.).slow, [(ip(2), Duration::from_secs(3))].into());
+    let mut fixture = Fixture::new();
+    fixture.checks(1, true, &[0., 1., 2., 3., 4., 5., 6., 7., 8., 11.]);
+    assert_eq!(fixture.coverage(11.).slow, BTreeMap::new());
+    fixture.checks(2, true, &[12., 15., 18., 21., 24., 27., 30., 33., 36.]);
+    assert_eq!(fixture.coverage(36.).slow, [(ip(2), Duration::from_secs(3))].into());
 }
 
 #[test]
 fn a_drain_waits_for_a_stalled_balancer_despite_fast_checks() {
-    let mut run = Run::new();
-    run.settings.interval = Duration::from_millis(200);
-    run.checks(1, true, &[0.0, 0.2, 0.4]);
-    run.checks(2, false, &[5.0, 5.2, 5.4, 5.6]);
-    assert_eq!(run.draining(5.6), Progress::Falling);
-    assert!(matches!(run.draining(9.0), Progress::Refused(_)));
+    let mut fixture = Fixture::new();
+    fixture.settings.interval = Duration::from_millis(200);
+    fixture.checks(1, true, &[0.0, 0.2, 0.4]);
+    fixture.checks(2, false, &[5.0, 5.2, 5.4, 5.6]);
+    assert_eq!(fixture.draining(5.6), Progress::Falling);
+    assert!(matches!(fixture.draining(9.0), Progress::Refused(_)));
 }
 
 #[test]
 fn returning_balancer_does_not_undo_a_join() {
-    let mut run = Run::new();
-    run.checks(2, false, &[0.]);
-    run.checkers.restart(PORT);
-    run.checks(1, true, &[6., 7., 8., 9.]);
-    assert_eq!(run.admitted(9.), Progress::InService);
-    run.checks(2, true, &[9.5]);
-    assert_eq!(run.admitted(9.5), Progress::InService);
+    let mut fixture = Fixture::new();
+    fixture.checks(2, false, &[0.]);
+    fixture.checkers.restart(PORT);
+    fixture.checks(1, true, &[6., 7., 8., 9.]);
+    assert_eq!(fixture.admitted(9.), Progress::InService);
+    fixture.checks(2, true, &[9.5]);
+    assert_eq!(fixture.admitted(9.5), Progress::InService);
 }
 
 #[test]
 fn returning_balancer_is_drained_again() {
-    let mut run = Run::new();
-    run.checks(2, false, &[0., 1., 2.]);
-    run.checks(1, false, &[8., 9., 10.]);
-    run.checks(2, false, &[11.]);
-    assert_eq!(run.draining(11.), Progress::Falling);
-    run.checks(2, false, &[12., 13.]);
-    assert_eq!(run.draining(13.), Progress::Refused(Duration::ZERO));
+    let mut fixture = Fixture::new();
+    fixture.checks(2, false, &[0., 1., 2.]);
+    fixture.checks(1, false, &[8., 9., 10.]);
+    fixture.checks(2, false, &[11.]);
+    assert_eq!(fixture.draining(11.), Progress::Falling);
+    fixture.checks(2, false, &[12., 13.]);
+    assert_eq!(fixture.draining(13.), Progress::Refused(Duration::ZERO));
 }

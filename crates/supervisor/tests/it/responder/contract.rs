@@ -13,21 +13,21 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::rig::{INTERVAL, Rig, eventually};
+use super::fixture::{INTERVAL, Fixture, eventually};
 
-enum Trouble {
+enum InjectedFault {
     Fail(FaultKind),
     LoseAnswer,
 }
 
-struct Fixture {
-    rig: Rig,
+struct ContractFixture {
+    fixture: Fixture,
     client: ResponderClient,
-    trouble: Arc<Mutex<Option<Trouble>>>,
+    fault: Arc<Mutex<Option<InjectedFault>>>,
     request: Mutex<Option<TcpStream>>,
 }
 
-impl contract::Fixture for Fixture {
+impl contract::Fixture for ContractFixture {
     type Balancer = ResponderClient;
     const FAULTS: &[FaultKind] = &[FaultKind::Transient, FaultKind::Permanent];
     const LEAVES_LATE: bool = true;
@@ -37,11 +37,11 @@ impl contract::Fixture for Fixture {
     }
 
     fn targets(&self) -> [Target; 2] {
-        self.rig.targets()
+        self.fixture.targets()
     }
 
     async fn set_healthy(&self, target: &Target, healthy: bool) {
-        self.rig.set_healthy(target, healthy);
+        self.fixture.set_healthy(target, healthy);
     }
 
     async fn begin_request(&self, target: &Target) {
@@ -58,11 +58,11 @@ impl contract::Fixture for Fixture {
     }
 
     async fn fail_next(&self, kind: FaultKind) {
-        *self.trouble.lock().unwrap() = Some(Trouble::Fail(kind));
+        *self.fault.lock().unwrap() = Some(InjectedFault::Fail(kind));
     }
 
     async fn lose_next_answer(&self) {
-        *self.trouble.lock().unwrap() = Some(Trouble::LoseAnswer);
+        *self.fault.lock().unwrap() = Some(InjectedFault::LoseAnswer);
     }
 
     async fn pass_time(&self) {
@@ -70,14 +70,14 @@ impl contract::Fixture for Fixture {
     }
 }
 
-async fn relay(listener: UnixListener, responder: PathBuf, trouble: Arc<Mutex<Option<Trouble>>>) {
+async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Option<InjectedFault>>>) {
     while let Ok((stream, _)) = listener.accept().await {
         let mut agent = BufReader::new(stream);
         let mut request = String::new();
         let mut reply = String::new();
         agent.read_line(&mut request).await.unwrap();
-        let trouble = trouble.lock().unwrap().take();
-        if let Some(Trouble::Fail(kind)) = trouble {
+        let fault = fault.lock().unwrap().take();
+        if let Some(InjectedFault::Fail(kind)) = fault {
             let failure =
                 serde_json::json!({ "Err": { "permanent": kind == FaultKind::Permanent, "text": "no" } });
             reply = format!("{failure}\n");
@@ -86,7 +86,7 @@ async fn relay(listener: UnixListener, responder: PathBuf, trouble: Arc<Mutex<Op
             responder.write_all(request.as_bytes()).await.unwrap();
             responder.read_to_string(&mut reply).await.unwrap();
         }
-        if !matches!(trouble, Some(Trouble::LoseAnswer)) {
+        if !matches!(fault, Some(InjectedFault::LoseAnswer)) {
             agent.write_all(reply.as_bytes()).await.unwrap();
         }
     }
@@ -94,19 +94,19 @@ async fn relay(listener: UnixListener, responder: PathBuf, trouble: Arc<Mutex<Op
 
 #[tokio::test]
 async fn the_responder_keeps_the_balancer_contract() {
-    let rig = Rig::new().await;
-    let _checker = rig.checker([127, 0, 0, 1], true);
-    eventually("checks arrive", async || rig.client().check(&rig.targets()[0]).await.is_ok()).await;
+    let fixture = Fixture::new().await;
+    let _checker = fixture.checker([127, 0, 0, 1], true);
+    eventually("checks arrive", async || fixture.client().check(&fixture.targets()[0]).await.is_ok()).await;
     // An unchecked port is a permanent fault only after the responder's warm-up.
-    let strict = ResponderClient::new(Options { required: [1].into(), ..rig.options.clone() });
+    let strict = ResponderClient::new(Options { required: [1].into(), ..fixture.options.clone() });
     let is_warm =
-        async || strict.check(&rig.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);
+        async || strict.check(&fixture.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);
     eventually("the warm-up has ended", is_warm).await;
     let dir = tempfile::tempdir().unwrap();
-    let trouble = Arc::default();
+    let fault = Arc::default();
     let listener = UnixListener::bind(dir.path().join("responder.sock")).unwrap();
     let _relay =
-        JoinSet::from_iter([relay(listener, rig.options.dir.join("responder.sock"), Arc::clone(&trouble))]);
-    let client = ResponderClient::new(Options { dir: dir.path().to_owned(), ..rig.options.clone() });
-    contract::check(&Fixture { rig, client, trouble, request: Mutex::default() }).await;
+        JoinSet::from_iter([relay(listener, fixture.options.dir.join("responder.sock"), Arc::clone(&fault))]);
+    let client = ResponderClient::new(Options { dir: dir.path().to_owned(), ..fixture.options.clone() });
+    contract::check(&ContractFixture { fixture, client, fault, request: Mutex::default() }).await;
 }

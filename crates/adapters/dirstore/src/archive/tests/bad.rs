@@ -19,7 +19,7 @@ fn add(tar: &mut Tar, path: &str, kind: EntryType, target: &str, content: &[u8])
 }
 
 /// Builds an archive with `bin/serve` and the entries that `more` adds.
-pub(super) fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
+pub(super) fn archive_with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
     add(&mut tar, "./bin/serve", EntryType::Regular, "", b"#!/bin/sh\n");
     more(&mut tar);
@@ -27,7 +27,7 @@ pub(super) fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywhere() {
+async fn escaping_paths_and_special_files_are_rejected() {
     use EntryType::{Block, Fifo, Link, Regular, Symlink};
     let fixture = TestStore::new();
     let outside = fixture.folder.path().join("outside");
@@ -50,9 +50,9 @@ async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywh
     ];
     for (entries, expected) in cases {
         let archive =
-            with(|tar| entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b"")));
-        let said = fixture.refusal(&fixture.origin.put(archive)).await;
-        assert!(said.contains(expected), "{said}, and not {expected}");
+            archive_with(|tar| entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b"")));
+        let error = fixture.refusal(&fixture.origin.put(archive)).await;
+        assert!(error.contains(expected), "{error}, expected {expected}");
         assert_eq!(fixture.unfinished(), [""; 0], "{expected}");
     }
     let left: Vec<_> =
@@ -61,63 +61,63 @@ async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywh
 }
 
 #[tokio::test]
-async fn a_second_name_is_a_copy() {
+async fn hard_link_is_unpacked_as_copy() {
     let fixture = TestStore::new();
-    let archive = with(|tar| add(tar, "bin/migrate", EntryType::Link, "bin/serve", b""));
+    let archive = archive_with(|tar| add(tar, "bin/migrate", EntryType::Link, "bin/serve", b""));
     let release = fixture.resolve(&fixture.origin.put(archive)).await;
     assert!(release.migrates);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    fixture.store.verify(&release.id).await.expect("it is whole");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    fixture.store.verify(&release.id).await.expect("verify");
 }
 
 #[tokio::test]
-async fn what_would_fill_the_disk_or_the_memory_is_refused_early() {
+async fn decompression_bombs_are_rejected_early() {
     let fixture = TestStore::new();
     let zeros = vec![0; 20 << 20];
-    let archive = with(|tar| add(tar, "zeros", EntryType::Regular, "", &zeros));
+    let archive = archive_with(|tar| add(tar, "zeros", EntryType::Regular, "", &zeros));
     let source = fixture.origin.put(archive.clone());
     for no_length in [false, true] {
         fixture.origin.lock().no_length = no_length;
-        let said = fixture.refusal(&source).await;
+        let error = fixture.refusal(&source).await;
         assert!(
-            said.contains("unpacks to more than 100 times that size, which could fill the disk"),
-            "{said}"
+            error.contains("unpacks to more than 100 times that size, which could fill the disk"),
+            "{error}"
         );
     }
     // A 20 MiB file name.
-    let archive = with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
-    let said = fixture.refusal(&fixture.origin.put(archive)).await;
-    assert!(said.contains("too much metadata between two files"), "{said}");
+    let archive = archive_with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
+    let error = fixture.refusal(&fixture.origin.put(archive)).await;
+    assert!(error.contains("too much metadata between two files"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
     let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let fixture = TestStore::with_limits(few);
-    let archive = with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
-    let said = fixture.refusal(&fixture.origin.put(archive)).await;
-    assert_eq!(said, "contains more than 3 files and directories");
+    let archive = archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
+    let error = fixture.refusal(&fixture.origin.put(archive)).await;
+    assert_eq!(error, "contains more than 3 files and directories");
 }
 
 #[tokio::test]
-async fn what_is_not_whole_or_another_one_says_so() {
+async fn truncated_or_mismatched_archive_is_rejected() {
     let fixture = TestStore::new();
     let whole = packed(&fixture.release());
     let source = fixture.origin.put(whole.clone());
     let put =
         |bytes: &[u8]| drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()));
     put(&whole[..whole.len() / 2]);
-    let said = fixture.refusal(&source).await;
-    assert!(said.starts_with("its SHA-256 is ") && said.contains("the upload is incomplete"), "{said}");
+    let error = fixture.refusal(&source).await;
+    assert!(error.starts_with("its SHA-256 is ") && error.contains("the upload is incomplete"), "{error}");
     put(&packed(&fixture.release()));
-    let said = fixture.refusal(&source).await;
-    assert!(said.contains("or it is a different archive"), "{said}");
+    let error = fixture.refusal(&source).await;
+    assert!(error.contains("or it is a different archive"), "{error}");
     // The digest matches, because the archive was truncated before it was hashed.
-    let said = fixture.refusal(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
-    assert_eq!(said, "it is truncated");
-    let said = fixture.refusal(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
-    assert!(said.starts_with("it is damaged or not a .tar.zst"), "{said}");
-    let said = fixture.refusal("https://releases.example/web.tar.zst").await;
-    assert!(said.starts_with("its SHA-256 is unknown"), "{said}");
+    let error = fixture.refusal(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
+    assert_eq!(error, "it is truncated");
+    let error = fixture.refusal(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
+    assert!(error.starts_with("it is damaged or not a .tar.zst"), "{error}");
+    let error = fixture.refusal("https://releases.example/web.tar.zst").await;
+    assert!(error.starts_with("its SHA-256 is unknown"), "{error}");
     let digest = "0".repeat(64);
-    let said = fixture.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
-    assert!(said.starts_with("its address contains a signature"), "{said}");
+    let error = fixture.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
+    assert!(error.starts_with("its address contains a signature"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
 }

@@ -17,7 +17,7 @@ fn tar_of(root: &Path) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_gzip_archive_is_the_release_that_its_directory_is() {
+async fn gzip_archive_has_same_id_as_directory() {
     let fixture = TestStore::new();
     let root = fixture.release();
     let id = fixture.resolve(root.to_str().unwrap()).await.id;
@@ -30,7 +30,7 @@ async fn a_gzip_archive_is_the_release_that_its_directory_is() {
 }
 
 #[tokio::test]
-async fn a_gzip_archive_is_held_to_its_checksum_its_digest_and_the_limits() {
+async fn gzip_checksum_digest_and_limits_are_enforced() {
     let fixture = TestStore::new();
     let root = fixture.release();
     let whole = gzip(&tar_of(&root));

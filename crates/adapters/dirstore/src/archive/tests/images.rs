@@ -57,7 +57,7 @@ async fn an_image_has_one_id_from_an_archive_and_from_a_layout() {
 }
 
 #[tokio::test]
-async fn only_new_layers_travel_and_releases_share_the_others() {
+async fn only_new_layers_are_transferred() {
     let host = TestStore::new();
     let (first, first_root) = host.stage_image(&image("one")).await;
     let file = host.folder.path().join("two.tar");
@@ -73,7 +73,7 @@ async fn only_new_layers_travel_and_releases_share_the_others() {
 }
 
 #[tokio::test]
-async fn a_damaged_layer_is_noticed_and_does_not_reach_the_next_release() {
+async fn damaged_layer_is_detected_and_not_reused() {
     let host = TestStore::new();
     let (first, root) = host.stage_image(&image("one")).await;
     fs::set_permissions(base_layer(&root), Permissions::from_mode(0o600)).unwrap();

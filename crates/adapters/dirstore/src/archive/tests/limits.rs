@@ -3,10 +3,10 @@
 use ports::fuzz::Fuzzer;
 use tar::{Builder, EntryType, Header};
 
-use super::{bad::with, *};
+use super::{bad::archive_with, *};
 
 fn empty_files(paths: impl IntoIterator<Item = String>) -> Vec<u8> {
-    with(|tar| {
+    archive_with(|tar| {
         for path in paths {
             let mut header = Header::new_gnu();
             header.set_mode(0o644);
@@ -32,9 +32,9 @@ async fn depth_and_names_are_limited() {
     assert!(long.contains("file names add up to more than"), "{long}");
 }
 
-async fn copies_go_down_to(fixture: &TestStore, most: usize) {
+async fn wait_for_copies_at_most(fixture: &TestStore, limit: usize) {
     let waited = async {
-        while most < fixture.unfinished().len() {
+        while fixture.unfinished().len() > limit {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -42,7 +42,7 @@ async fn copies_go_down_to(fixture: &TestStore, most: usize) {
 }
 
 #[tokio::test]
-async fn few_unpacked_copies_are_kept_and_one_of_each_archive() {
+async fn unpacked_copies_are_bounded_and_deduplicated() {
     let fixture = TestStore::new();
     let same = empty_files([]);
     for number in 0..3 {
@@ -50,11 +50,11 @@ async fn few_unpacked_copies_are_kept_and_one_of_each_archive() {
         fixture.origin.lock().archives.insert(address.clone(), same.clone().into());
         fixture.resolve(&address).await;
     }
-    copies_go_down_to(&fixture, 1).await;
+    wait_for_copies_at_most(&fixture, 1).await;
     for number in 0..8 {
         fixture.resolve(&fixture.origin.put(empty_files([number.to_string()]))).await;
     }
-    copies_go_down_to(&fixture, 4).await;
+    wait_for_copies_at_most(&fixture, 4).await;
 
     fixture.origin.lock().is_stalled = true;
     let before = fixture.origin.lock().offsets.len();
@@ -68,7 +68,7 @@ async fn few_unpacked_copies_are_kept_and_one_of_each_archive() {
 }
 
 #[tokio::test]
-async fn the_digest_of_a_staged_archive_does_not_stand_in_for_its_content() {
+async fn known_digest_is_verified_at_new_address() {
     let fixture = TestStore::new();
     let archive = empty_files([]);
     let source = fixture.origin.put(archive.clone());
@@ -114,7 +114,7 @@ fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
         header.set_cksum();
         tar.append(&header, &content[..]).unwrap();
     };
-    let archive = with(|tar| (0..=fuzzer.below(4)).for_each(|_| add(tar, fuzzer)));
+    let archive = archive_with(|tar| (0..=fuzzer.below(4)).for_each(|_| add(tar, fuzzer)));
     if fuzzer.below(10) == 0 { fuzzer.mutate(&archive) } else { archive }
 }
 

@@ -31,23 +31,23 @@ async fn the_same_content_is_packed_to_the_same_bytes() {
 }
 
 #[tokio::test]
-async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
+async fn pack_reports_progress_size_and_digest() {
     let fixture = TestStore::new();
     let [root, _] = twins(&fixture);
     let mut archive = Vec::new();
-    let mut told = StageProgress::default();
-    let said = pack(&root, &|_, _| true, &mut archive, |so_far| told = so_far).unwrap();
-    assert_eq!((told.bytes_done, told.bytes), (34, 34));
-    assert_eq!(said.bytes, archive.len() as u64);
-    assert_eq!(said.sha256, hex(&Sha256::digest(&archive).into()));
-    assert_eq!(said.release, fixture.resolve(root.to_str().unwrap()).await.id);
+    let mut progress = StageProgress::default();
+    let summary = pack(&root, &|_, _| true, &mut archive, |so_far| progress = so_far).unwrap();
+    assert_eq!((progress.bytes_done, progress.bytes), (34, 34));
+    assert_eq!(summary.bytes, archive.len() as u64);
+    assert_eq!(summary.sha256, hex(&Sha256::digest(&archive).into()));
+    assert_eq!(summary.release, fixture.resolve(root.to_str().unwrap()).await.id);
     // The output is standard zstd, with the uncompressed size in its header.
     let length = zstd::zstd_safe::get_frame_content_size(&archive).unwrap();
     assert_eq!(length, Some(zstd::decode_all(&*archive).unwrap().len() as u64));
 }
 
 #[test]
-fn what_is_no_release_is_not_packed() {
+fn pack_rejects_invalid_release() {
     let fixture = TestStore::new();
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();

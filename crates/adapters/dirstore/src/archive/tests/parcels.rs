@@ -56,7 +56,7 @@ impl TestStore {
 }
 
 #[tokio::test]
-async fn only_new_contents_travel_and_the_id_and_modes_are_those_of_the_directory() {
+async fn upload_sends_only_new_files_and_keeps_modes() {
     let host = TestStore::new();
     let root = host.release();
     let base = host.base(&root).await;
@@ -74,7 +74,7 @@ async fn only_new_contents_travel_and_the_id_and_modes_are_those_of_the_director
 }
 
 #[tokio::test]
-async fn an_export_has_the_original_of_a_file_that_the_service_changed() {
+async fn export_uses_original_of_modified_file() {
     let holder = TestStore::new();
     let joiner = TestStore::new();
     let id = holder.base(&holder.release()).await.release;
@@ -125,7 +125,7 @@ fn file_capabilities_fail_the_upload() {
 #[tokio::test]
 async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
     let usual = Limits { reserve_bytes: 0, ..Limits::default() };
-    for (limits, words) in [
+    for (limits, message) in [
         (Limits { entries: 2, ..usual }, "more than 2 files"),
         (Limits { bytes: 1024, ..usual }, "more than 1.0 KiB"),
         (Limits { reserve_bytes: u64::MAX, ..usual }, "of free space"),
@@ -133,7 +133,7 @@ async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
         let host = TestStore::with_limits(limits);
         let release = open(&host.release());
         let error = host.receive(&release.id(), &[], parcel(&release, None).0).await.unwrap_err();
-        assert!(error.contains(words) && host.unfinished().is_empty(), "{error}");
+        assert!(error.contains(message) && host.unfinished().is_empty(), "{error}");
     }
 }
 
@@ -146,7 +146,7 @@ async fn a_forged_or_truncated_parcel_leaves_nothing() {
         let at = plain.windows(old.len()).position(|window| window == old).unwrap();
         [&plain[..at], new, &plain[at + old.len()..]].concat()
     };
-    for (forged, words) in [
+    for (forged, message) in [
         (replaced(b"noise", b"../xy"), "points outside"),
         (replaced(b"echo 0", b"echo 1"), "do not match the release id"),
         (replaced(&12_817_u64.to_le_bytes(), &20_u64.to_le_bytes()), "larger than announced"),
@@ -155,7 +155,7 @@ async fn a_forged_or_truncated_parcel_leaves_nothing() {
     ] {
         let error =
             host.receive(&release.id(), &[], zstd::encode_all(&forged[..], 0).unwrap()).await.unwrap_err();
-        assert!(error.contains(words), "{error}");
+        assert!(error.contains(message), "{error}");
         assert!(host.unfinished().is_empty() && host.store.staged().await.unwrap().is_empty());
     }
 }

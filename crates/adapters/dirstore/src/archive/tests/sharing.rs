@@ -1,4 +1,4 @@
-//! Hard links between releases, and that they spread no damage.
+//! Hard links between releases, which must not spread corruption.
 
 use std::{collections::BTreeSet, fs::File, os::unix::fs::MetadataExt as _, time::SystemTime};
 
@@ -125,7 +125,7 @@ impl Host {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a_repair_copy() {
+async fn only_unchanged_public_files_are_linked() {
     for host in hosts(WWW).await {
         fs::set_permissions(host.source.join("mode"), Permissions::from_mode(0o755)).unwrap();
         fs::rename(host.source.join("renamed"), host.source.join("moved")).unwrap();
@@ -140,7 +140,7 @@ async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn nothing_is_linked_to_a_release_that_any_service_can_write_to() {
+async fn writable_release_is_never_linked() {
     for (web, worker) in [(None, WWW), (Some(0), WWW), (WWW, None)] {
         for host in hosts(web).await {
             host.start(&host.first, "worker", worker).await;
@@ -171,7 +171,7 @@ async fn a_service_that_can_write_gets_copies_before_it_starts() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
+async fn unsharing_is_retried_after_full_disk() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
         let worker = name("worker");
@@ -215,7 +215,7 @@ async fn a_damaged_file_is_not_passed_on() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release() {
+async fn overwritten_shared_file_is_restored_everywhere() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
         host.damage(&host.first);
@@ -229,7 +229,7 @@ async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release()
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_mode_or_owner_that_was_changed_in_one_release_is_restored_before_another_starts() {
+async fn shared_mode_and_owner_are_restored_on_start() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
         host.start(&next, "web", WWW).await;
@@ -245,7 +245,7 @@ async fn a_mode_or_owner_that_was_changed_in_one_release_is_restored_before_anot
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn staging_keeps_the_times_of_the_serving_release_and_a_start_renews_those_of_shared_files() {
+async fn shared_mtimes_change_on_start_not_staging() {
     for host in hosts(WWW).await {
         let before = host.modified(&host.first, "same");
         let next = host.stage_next().await;

@@ -19,49 +19,49 @@ use fakeaws::{
 };
 use ports::{Balancer as _, FaultKind, TargetHealth, fault::Chain};
 
-use crate::stage::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
+use crate::fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
 
 #[tokio::test]
-async fn a_host_that_gets_nothing_is_unused_and_not_unhealthy() {
-    let stage = TestAccount::new().await;
+async fn target_without_traffic_is_unused() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
-    let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
+    let id = account.instance(service.ip()).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
+    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
-    let standing = async || balancer.health(&target).await.expect("standing");
-    wait_for("it to be in service", async || standing().await == TargetHealth::InService).await;
+    let health = async || balancer.health(&target).await.expect("query health");
+    wait_for("it to be in service", async || health().await == TargetHealth::InService).await;
 
     let shifted_zones = vec![format!("{REGION}a")];
     let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
-    stage.control.put_group("web", &shifted).await.expect("evacuate its zone");
-    let fault = balancer.check(&target).await.expect_err("a rollout waits for the end of it");
+    account.control.put_group("web", &shifted).await.expect("evacuate its zone");
+    let fault = balancer.check(&target).await.expect_err("zonal shift fails preflight");
     assert_eq!(fault.kind, FaultKind::Permanent);
-    for words in [format!("{:?}", standing().await), Chain(&fault).to_string()] {
-        assert!(words.contains("healthy: zonal_shift_active"), "{words}");
+    for message in [format!("{:?}", health().await), Chain(&fault).to_string()] {
+        assert!(message.contains("healthy: zonal_shift_active"), "{message}");
     }
-    stage.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("end the shift");
-    assert_eq!(standing().await, TargetHealth::InService);
+    account.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("end the shift");
+    assert_eq!(health().await, TargetHealth::InService);
 
-    stage.control.detach("web").await.expect("take the listener away");
-    let now = standing().await;
+    account.control.detach("web").await.expect("take the listener away");
+    let now = health().await;
     assert!(matches!(&now, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")), "{now:?}");
 }
 
 #[tokio::test]
-async fn a_target_is_registered_again_as_it_was() {
+async fn reregistration_keeps_target_attributes() {
     for restarted in [false, true] {
-        registers_again_as_it_was(restarted).await;
+        check_reregistration(restarted).await;
     }
 }
 
 /// With `restarted`, the agent restarts while the target is deregistered.
-async fn registers_again_as_it_was(restarted: bool) {
-    let stage = TestAccount::new().await;
+async fn check_reregistration(restarted: bool) {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
     let outside = GroupOptions { outside: true, ..fast_options(TargetType::Ip) };
-    let (group, _) = stage.group("web", &outside).await;
-    let client = Client::new(&stage.config());
+    let (group, _) = account.group("web", &outside).await;
+    let client = Client::new(&account.config());
     let ip = service.ip().to_string();
     let port = i32::from(service.address.port());
     let quic = "0x0123456789abcdef";
@@ -70,85 +70,85 @@ async fn registers_again_as_it_was(restarted: bool) {
     let call = client.register_targets().target_group_arn(&group.arn).targets(by_hand.build());
     call.send().await.expect("register it by hand");
 
-    let (balancer, target) = target_of(&stage.session(), &[&group], "h1", service.address);
+    let (balancer, target) = target_of(&account.session(), &[&group], "h1", service.address);
     balancer.check(&target).await.expect("it can be used");
     let before = SavedState { left: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
-    wait_for("it to be gone", async || balancer.health(&target).await.expect("ask") == TargetHealth::Absent)
+    wait_for("it to be gone", async || balancer.health(&target).await.expect("query") == TargetHealth::Absent)
         .await;
-    let next = || target_of(&stage.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
+    let next = || target_of(&account.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
     let balancer = if restarted { next() } else { balancer };
-    balancer.join(&target).await.expect("a group like this takes nobody without a zone");
-    let answer = client.describe_target_health().target_group_arn(&group.arn).send().await.expect("ask");
+    balancer.join(&target).await.expect("join with the saved zone");
+    let answer = client.describe_target_health().target_group_arn(&group.arn).send().await.expect("query");
     let found = answer.target_health_descriptions()[0].target().expect("a target");
     assert_eq!((found.availability_zone(), found.quic_server_id()), (Some("all"), Some(quic)));
 }
 
 /// A group behind an NLB.
-async fn behind_nlb(stage: &TestAccount) -> GroupView {
+async fn behind_nlb(account: &TestAccount) -> GroupView {
     let group =
-        stage.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("make a group");
+        account.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("make a group");
     let balancer =
         NewBalancer { name: "net".to_owned(), kind: BalancerKind::Network, ..NewBalancer::default() };
-    stage.control.make_balancer(&balancer).await.expect("make a load balancer");
+    account.control.make_balancer(&balancer).await.expect("make a load balancer");
     let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: "web".to_owned() };
-    stage.control.listen("net", &listener).await.expect("listen");
+    account.control.listen("net", &listener).await.expect("listen");
     group
 }
 
 #[tokio::test]
-async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
+async fn nlb_drain_survives_agent_restart() {
     let drain = Duration::from_secs(3_600);
-    let stage = TestAccount::new().await;
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let group = behind_nlb(&stage).await;
+    let id = account.instance(service.ip()).await;
+    let group = behind_nlb(&account).await;
     for (left, expected) in [
         (None, TargetHealth::Absent),
         (Some(Duration::ZERO), TargetHealth::Draining),
         (Some(drain), TargetHealth::Absent),
     ] {
-        let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
+        let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
         let before = SavedState { left, targets: vec![] };
         let balancer = balancer.with_network_drain(drain).with_saved_state(&before);
-        assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
+        assert_eq!(balancer.health(&target).await.expect("query health"), expected, "left {left:?} ago");
         if left.is_some() {
             // An agent that resumes a change deregisters the target again.
             balancer.leave(&target).await.expect("leave");
-            assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
+            assert_eq!(balancer.health(&target).await.expect("query health"), expected, "left {left:?} ago");
         }
     }
 }
 
 #[tokio::test]
-async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
+async fn nlb_drain_outlasts_deregistration_delay() {
     let drain = Duration::from_millis(2_500);
-    let stage = TestAccount::new().await;
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let id = stage.instance(service.ip()).await;
-    let group = behind_nlb(&stage).await;
-    let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
+    let id = account.instance(service.ip()).await;
+    let group = behind_nlb(&account).await;
+    let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
     let balancer = balancer.with_network_drain(drain);
     let warnings = balancer.warnings().await;
     assert!(
         matches!(&warnings[..], [only] if only.contains("set deregistration_delay.connection_termination.enabled to true")),
         "{warnings:?}"
     );
-    let standing = async || balancer.health(&target).await.expect("standing");
+    let health = async || balancer.health(&target).await.expect("query health");
 
     balancer.join(&target).await.expect("join");
-    let first = standing().await;
+    let first = health().await;
     assert!(matches!(&first, TargetHealth::Unused { reason } if reason.starts_with("initial")), "{first:?}");
-    balancer.check(&target).await.expect("one that is taken up can be used");
-    wait_for("it to be in service", async || standing().await == TargetHealth::InService).await;
+    balancer.check(&target).await.expect("initial target passes preflight");
+    wait_for("it to be in service", async || health().await == TargetHealth::InService).await;
 
     let began = Instant::now();
     assert_eq!(balancer.leave(&target).await.expect("leave"), Some(drain));
-    let is_gone = async || stage.control.targets("web").await.expect("targets").is_empty();
+    let is_gone = async || account.control.targets("web").await.expect("targets").is_empty();
     wait_for("its group to forget it", is_gone).await;
     assert!(began.elapsed() < drain, "deadline has elapsed: too slow a machine to see a difference");
-    assert_eq!(standing().await, TargetHealth::Draining, "it may still get connections");
-    wait_for("its drain to end", async || standing().await == TargetHealth::Absent).await;
+    assert_eq!(health().await, TargetHealth::Draining, "it may still get connections");
+    wait_for("its drain to end", async || health().await == TargetHealth::Absent).await;
     assert!(drain <= began.elapsed(), "{:?}", began.elapsed());
 }
 
@@ -167,19 +167,19 @@ impl ProvideCredentials for CountingProvider {
 }
 
 #[tokio::test]
-async fn credentials_that_are_refused_are_asked_for_again_and_not_with_every_call() {
-    let stage = TestAccount::new().await;
+async fn invalid_credentials_are_refreshed_once() {
+    let account = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
+    let (group, _) = account.group("web", &fast_options(TargetType::Ip)).await;
     let counter = CountingProvider::default();
     let provider = SharedCredentialsProvider::new(counter.clone());
-    let config = stage.config().into_builder().credentials_provider(provider).build();
+    let config = account.config().into_builder().credentials_provider(provider).build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
-    stage.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
-    for asked in [1, 2, 2] {
+    account.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
+    for expected_calls in [1, 2, 2] {
         let fault = balancer.health(&target).await.expect_err("its key is gone");
         assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));
-        assert_eq!(counter.0.load(Ordering::Acquire), asked);
+        assert_eq!(counter.0.load(Ordering::Acquire), expected_calls);
     }
     balancer.health(&target).await.expect("the new ones are good");
 }

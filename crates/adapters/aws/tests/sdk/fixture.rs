@@ -106,7 +106,7 @@ impl Service {
     pub(crate) async fn new(port: u16) -> Self {
         let address = SocketAddr::new(unique_ip().into(), port);
         let listener = TcpListener::bind(address).await.expect("bind a service");
-        let address = listener.local_addr().expect("it is bound");
+        let address = listener.local_addr().expect("local address");
         let healthy = Arc::new(AtomicBool::new(true));
         let held = Arc::new(AtomicU32::new(0));
         let release = Arc::new(Notify::new());
@@ -123,7 +123,7 @@ impl Service {
     pub(crate) fn ip(&self) -> Ipv4Addr {
         match self.address.ip() {
             std::net::IpAddr::V4(ip) => ip,
-            std::net::IpAddr::V6(ip) => panic!("{ip} was not asked for"),
+            std::net::IpAddr::V6(ip) => panic!("unexpected IPv6 address {ip}"),
         }
     }
 }

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::world::{World, kill, pid, until, until_gone};
 
 #[tokio::test]
-async fn a_keeper_whose_directory_was_deleted_leaves_the_socket_of_the_next_one() {
+async fn old_keeper_does_not_remove_new_keepers_socket() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -26,7 +26,7 @@ async fn a_keeper_whose_directory_was_deleted_leaves_the_socket_of_the_next_one(
 }
 
 #[tokio::test]
-async fn a_socket_that_was_taken_away_is_made_again() {
+async fn deleted_socket_is_recreated() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();

@@ -46,14 +46,14 @@ pub(crate) struct Recipe {
 }
 
 /// A temporary Nix store, signing key and binary cache.
-pub(crate) struct Nixery {
+pub(crate) struct TestNix {
     dir: TempDir,
-    made: AtomicUsize,
+    next_number: AtomicUsize,
     pub(crate) key: String,
 }
 
 /// Unmounts any test disk and makes the store writable, so that the directory can be removed.
-impl Drop for Nixery {
+impl Drop for TestNix {
     fn drop(&mut self) {
         let quiet = |program: &str, option: &str, path: &Path| {
             let mut command = Command::new(program);
@@ -65,20 +65,20 @@ impl Drop for Nixery {
     }
 }
 
-impl Nixery {
+impl TestNix {
     pub(crate) fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("deployinator-nix-").tempdir().expect("a directory");
-        for below in ["nix/store", "home", "etc", "cache"] {
-            fs::create_dir_all(dir.path().join(below)).expect("the test's own directory");
+        for relative in ["nix/store", "home", "etc", "cache"] {
+            fs::create_dir_all(dir.path().join(relative)).expect("create the directory");
         }
-        fs::write(dir.path().join("release.nix"), RELEASE).expect("the test's own file");
-        let mut nixery = Self { dir, made: AtomicUsize::new(0), key: String::new() };
-        nixery.key = nixery.new_key("cache-1");
-        nixery
+        fs::write(dir.path().join("release.nix"), RELEASE).expect("write the file");
+        let mut nix = Self { dir, next_number: AtomicUsize::new(0), key: String::new() };
+        nix.key = nix.new_key("cache-1");
+        nix
     }
 
-    pub(crate) fn path(&self, below: &str) -> PathBuf {
-        self.dir.path().join(below)
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
+        self.dir.path().join(relative)
     }
 
     pub(crate) fn store_dir(&self) -> PathBuf {
@@ -118,14 +118,14 @@ impl Nixery {
     /// Runs a Nix command on this store, and returns its stdout.
     pub(crate) fn run(&self, program: &str, args: &[&str]) -> String {
         let output = self.try_run(program, args);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{program} {args:?}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{program} {args:?}: {stderr}");
         String::from_utf8(output.stdout).expect("store paths").trim().to_owned()
     }
 
     /// Builds a release with unique content, and leaves it in the store.
     pub(crate) fn build(&self, recipe: &Recipe) -> String {
-        let number = self.made.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let expression = self.path("release.nix");
         let name = format!("web-{number}");
         let pad = recipe.pad.to_string();
@@ -183,11 +183,12 @@ impl Nixery {
     /// Modifies a store path outside Nix.
     pub(crate) fn tamper(&self, path: &str) {
         use std::os::unix::fs::PermissionsExt as _;
-        let (bin, serve) = (Path::new(path).join("bin"), Path::new(path).join("bin/serve"));
+        let bin = Path::new(path).join("bin");
+        let serve = bin.join("serve");
         for place in [&bin, &serve] {
-            fs::set_permissions(place, fs::Permissions::from_mode(0o755)).expect("the test owns it");
+            fs::set_permissions(place, fs::Permissions::from_mode(0o755)).expect("modify the store path");
         }
-        fs::write(&serve, "something else").expect("the test owns it");
+        fs::write(&serve, "something else").expect("modify the store path");
     }
 }
 
@@ -197,5 +198,5 @@ pub(crate) fn hash(path: &str) -> &str {
 }
 
 pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("the test's own path")
+    path.to_str().expect("a UTF-8 path")
 }

@@ -35,7 +35,7 @@ async fn socket(world: &World) -> PathBuf {
 }
 
 #[tokio::test]
-async fn one_socket_outlasts_a_crash_and_a_stop_and_is_closed_when_nothing_follows() {
+async fn socket_survives_restarts_and_closes_when_unused() {
     let world = World::new();
     let address = address(7301);
     let first = pid(&world.client.start(&launch(&world, 5, Some(address))).await.unwrap());
@@ -56,15 +56,15 @@ async fn one_socket_outlasts_a_crash_and_a_stop_and_is_closed_when_nothing_follo
 }
 
 #[tokio::test]
-async fn a_taken_port_is_no_fault_of_the_release_and_the_next_keeper_listens_anew() {
+async fn port_conflict_is_a_fault_and_new_keeper_rebinds() {
     let world = World::new();
     let address = address(7302);
-    let stranger = TcpListener::bind(address).unwrap();
+    let other_listener = TcpListener::bind(address).unwrap();
     let refused = world.client.start(&launch(&world, 5, Some(address))).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Fault(_)), "{refused:?}");
     assert!(Chain(&refused).to_string().contains(&format!("listen on {address}")), "{refused:?}");
-    drop(stranger);
-    until("the stranger to be gone", || TcpStream::connect(address).err()).await;
+    drop(other_listener);
+    until("the other listener to close", || TcpStream::connect(address).err()).await;
 
     world.client.start(&launch(&world, 5, Some(address))).await.unwrap();
     world.sleepers(1).await;

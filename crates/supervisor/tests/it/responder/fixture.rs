@@ -23,7 +23,7 @@ use tokio::{
 
 pub(crate) const INTERVAL: Duration = Duration::from_millis(100);
 
-pub(crate) struct Rig {
+pub(crate) struct Fixture {
     pub(crate) options: Options,
     services: [(SocketAddr, Arc<AtomicBool>); 2],
     checks: Arc<AtomicUsize>,
@@ -31,9 +31,9 @@ pub(crate) struct Rig {
     _dir: tempfile::TempDir,
 }
 
-pub(crate) async fn eventually(what: &str, is_so: impl AsyncFn() -> bool) {
+pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     let wait = async {
-        while !is_so().await {
+        while !condition().await {
             sleep(Duration::from_millis(10)).await;
         }
     };
@@ -48,7 +48,7 @@ fn own_address() -> IpAddr {
     IpAddr::from([127, 64 + number, middle, low])
 }
 
-impl Rig {
+impl Fixture {
     pub(crate) async fn new() -> Self {
         let ip = own_address();
         let dir = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ impl Rig {
     }
 
     /// Sends one check from an address that no checker uses, and returns the HTTP status.
-    pub(crate) async fn ask(&self, target: Option<&Target>) -> Option<u16> {
+    pub(crate) async fn check_once(&self, target: Option<&Target>) -> Option<u16> {
         check([127, 0, 0, 99].into(), self.options.settings.listen, target.map(|target| target.address)).await
     }
 
@@ -155,7 +155,7 @@ impl Rig {
     }
 }
 
-impl Drop for Rig {
+impl Drop for Fixture {
     fn drop(&mut self) {
         let stream = std::os::unix::net::UnixStream::connect(self.options.dir.join("responder.sock"));
         let peer = stream.ok().and_then(|stream| getsockopt(&stream, PeerCredentials).ok());

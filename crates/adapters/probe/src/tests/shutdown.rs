@@ -67,7 +67,7 @@ async fn listener() -> (TcpListener, SocketAddr) {
 }
 
 #[tokio::test]
-async fn the_port_is_free_after_a_probe_whoever_closes_first() {
+async fn port_is_reusable_whichever_side_closes_first() {
     const KEPT: &[&str] = &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n", "\r\nwe", "ll"];
     const OLD: &[&str] = &["HTTP/1.0 200 OK\r\n\r\n", "well"];
     const CLOSED: &[&str] = &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
@@ -103,7 +103,7 @@ async fn the_port_is_free_after_a_probe_over_grpc() {
 }
 
 #[tokio::test]
-async fn a_header_is_read_as_curl_reads_it() {
+async fn headers_are_parsed_leniently_like_curl() {
     let lines: String = (0..1000).map(|n| format!("Link: </{n}.css>; rel=preload\r\n")).collect();
     let odd = "Space : x\r\nFolded: a\r\n b\r\nno colon\r\n";
     let answer = format!("HTTP/1.1 200 OK\r\n{lines}{odd}content-length: 0\r\n\r\n");
@@ -112,7 +112,7 @@ async fn a_header_is_read_as_curl_reads_it() {
 }
 
 #[tokio::test]
-async fn a_header_without_measure_is_called_one() {
+async fn oversized_header_is_reported() {
     let lines = "x: y\r\n".repeat(6000);
     let service = service(Some(format!("HTTP/1.1 200 OK\r\n{lines}\r\n").leak())).await;
     let refused = Err("GET /: the response header is too long".to_owned());

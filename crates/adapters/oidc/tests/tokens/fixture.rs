@@ -89,17 +89,17 @@ impl Signer {
 
 #[derive(Default)]
 struct Site {
-    answers: BTreeMap<String, Vec<u8>>,
+    responses: BTreeMap<String, Vec<u8>>,
     requests: usize,
 }
 
-pub(crate) struct Stage {
+pub(crate) struct Fixture {
     pub(crate) url: String,
     pub(crate) verifier: Verifier,
     site: Arc<Mutex<Site>>,
 }
 
-impl Stage {
+impl Fixture {
     pub(crate) async fn new() -> Self {
         Self::start(None).await
     }
@@ -108,11 +108,11 @@ impl Stage {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", listener.local_addr().unwrap());
-        let stage = Self { verifier: Verifier::new(vec![url.clone()]), url, site: Arc::default() };
-        let document = json!({ "issuer": stage.url, "jwks_uri": format!("{}/keys", stage.url) });
-        stage.answer(DISCOVERY, "200 OK", document.to_string());
-        stage.publish(&[Signer::Rsa.jwk(), Signer::Ec.jwk()]);
-        let site = stage.site.clone();
+        let fixture = Self { verifier: Verifier::new(vec![url.clone()]), url, site: Arc::default() };
+        let document = json!({ "issuer": fixture.url, "jwks_uri": format!("{}/keys", fixture.url) });
+        fixture.answer(DISCOVERY, "200 OK", document.to_string());
+        fixture.publish(&[Signer::Rsa.jwk(), Signer::Ec.jwk()]);
+        let site = fixture.site.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 match &tls {
@@ -125,20 +125,20 @@ impl Stage {
                 }
             }
         });
-        stage
+        fixture
     }
 
     pub(crate) fn answer(&self, path: &str, head: &str, body: impl AsRef<[u8]>) {
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.as_ref().len());
-        self.site.lock().unwrap().answers.insert(path.to_owned(), [head.as_bytes(), body.as_ref()].concat());
+        self.site.lock().unwrap().responses.insert(path.to_owned(), [head.as_bytes(), body.as_ref()].concat());
     }
 
     pub(crate) fn publish(&self, keys: &[Value]) {
         self.answer("/keys", "200 OK", json!({ "keys": keys }).to_string());
     }
 
-    pub(crate) fn fall_silent(&self) {
-        self.site.lock().unwrap().answers.clear();
+    pub(crate) fn stop_responding(&self) {
+        self.site.lock().unwrap().responses.clear();
     }
 
     pub(crate) fn requests(&self) -> usize {
@@ -154,7 +154,7 @@ impl Stage {
     }
 
     /// Issues and verifies a valid token at `seconds` after [`NOW`].
-    pub(crate) async fn after(&self, seconds: u64, signer: Signer) -> Result<Verified, Error> {
+    pub(crate) async fn verify_at(&self, seconds: u64, signer: Signer) -> Result<Verified, Error> {
         self.verify(&signer.token(&self.claims(NOW + seconds)), NOW + seconds).await
     }
 }
@@ -168,16 +168,16 @@ async fn reply(mut stream: impl AsyncRead + AsyncWrite + Unpin, site: Arc<Mutex<
     }
     site.lock().unwrap().requests += 1;
     let path = str::from_utf8(&request).unwrap().split(' ').nth(1).unwrap();
-    let answer = site.lock().unwrap().answers.get(path).cloned();
+    let answer = site.lock().unwrap().responses.get(path).cloned();
     let Some(answer) = answer else { return std::future::pending().await };
     let _ = stream.write_all(&answer).await;
     let _ = stream.flush().await;
 }
 
 #[track_caller]
-pub(crate) fn refused<T: std::fmt::Debug>(verdict: Result<T, Error>, words: &str) {
-    let message = verdict.expect_err(words).to_string();
-    assert!(message.contains(words), "{message:?} lacks {words:?}");
+pub(crate) fn assert_rejected<T: std::fmt::Debug>(verdict: Result<T, Error>, expected: &str) {
+    let message = verdict.expect_err(expected).to_string();
+    assert!(message.contains(expected), "{message:?} lacks {expected:?}");
     // `eyJ` is the base64 prefix of a token's header and claims.
     assert!(!message.contains("eyJ") && !message.contains('\n') && message.len() < 400, "{message}");
 }

@@ -17,13 +17,13 @@ use tonic::transport::Endpoint;
 
 /// One proxy for each pair of nodes, in each direction.
 #[derive(Clone, Default)]
-pub struct Wires {
+pub struct Network {
     servers: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     cut: watch::Sender<BTreeSet<NodeId>>,
     inbound_blocked: watch::Sender<BTreeSet<NodeId>>,
 }
 
-impl Wires {
+impl Network {
     /// Sets the address of `node`'s server.
     pub fn register(&self, node: &NodeId, address: SocketAddr) {
         self.servers.send_modify(|servers| {
@@ -54,20 +54,20 @@ impl Wires {
     /// Blocks traffic to a node, but not from it.
     pub fn block_inbound(&self, node: &NodeId) {
         self.inbound_blocked.send_modify(|inbound_blocked| {
-            assert!(inbound_blocked.insert(node.clone()), "{node} was deaf already");
+            assert!(inbound_blocked.insert(node.clone()), "{node} was already blocked");
         });
     }
 
     pub fn unblock_inbound(&self, node: &NodeId) {
         self.inbound_blocked
-            .send_modify(|inbound_blocked| assert!(inbound_blocked.remove(node), "{node} was not deaf"));
+            .send_modify(|inbound_blocked| assert!(inbound_blocked.remove(node), "{node} was not blocked"));
     }
 
     /// A dialer that routes the connections of `from` through proxies.
     pub fn dial(&self, from: NodeId) -> Dial {
-        let wires = self.clone();
+        let network = self.clone();
         Arc::new(move |to, _, configure| {
-            let proxy = wires.proxy(&from, to).expect("a proxy on loopback");
+            let proxy = network.proxy(&from, to).expect("a proxy on loopback");
             Ok(configure(Endpoint::from_shared(format!("http://{proxy}"))?).connect_lazy())
         })
     }
@@ -77,11 +77,11 @@ impl Wires {
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         let listener = TcpListener::from_std(listener)?;
-        let wires = self.clone();
+        let network = self.clone();
         let ends = [from.clone(), to.clone()];
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                tokio::spawn(wires.clone().connect(near, ends.clone()));
+                tokio::spawn(network.clone().connect(near, ends.clone()));
             }
         });
         Ok(address)
@@ -127,13 +127,13 @@ impl Wires {
     async fn open(&self, ends: &[NodeId; 2]) {
         let mut cut = self.cut.subscribe();
         let waited = cut.wait_for(|cut| ends.iter().all(|end| !cut.contains(end))).await;
-        assert!(waited.is_ok(), "the wires outlive their proxies");
+        assert!(waited.is_ok(), "the network outlives its proxies");
     }
 
     /// Waits until traffic to `end` is unblocked.
     async fn wait_for_inbound(&self, end: &NodeId) {
         let mut inbound_blocked = self.inbound_blocked.subscribe();
         let waited = inbound_blocked.wait_for(|inbound_blocked| !inbound_blocked.contains(end)).await;
-        assert!(waited.is_ok(), "the wires outlive their proxies");
+        assert!(waited.is_ok(), "the network outlives its proxies");
     }
 }
