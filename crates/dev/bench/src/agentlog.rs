@@ -1,4 +1,4 @@
-//! What an agent logs, with `log_format = "json"`.
+//! Parses agent logs written with `log_format = "json"`.
 
 use std::{
     fs,
@@ -9,14 +9,13 @@ use std::{
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
-/// One line.
 #[derive(Debug, Clone)]
 pub(crate) struct Line {
     pub(crate) at: SystemTime,
     pub(crate) fields: Fields,
 }
 
-/// What a line says, as far as it matters here.
+/// The fields that the benchmarks use.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Fields {
     #[serde(default)]
@@ -32,7 +31,7 @@ struct Raw {
     fields: Fields,
 }
 
-/// The lines of one agent's log; what is no such line, or is not complete yet, is left out.
+/// Reads an agent's log, skipping incomplete and non-JSON lines.
 pub(crate) fn read(path: &Path) -> Result<Vec<Line>> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
     Ok(text.lines().filter_map(parse).collect())
@@ -43,7 +42,7 @@ pub(crate) fn parse(line: &str) -> Option<Line> {
     Some(Line { at: time(&timestamp)?, fields })
 }
 
-/// The time in `2026-01-31T23:59:59.123456Z`.
+/// Parses a timestamp such as `2026-01-31T23:59:59.123456Z`.
 fn time(timestamp: &str) -> Option<SystemTime> {
     let mut parts = timestamp.strip_suffix('Z')?.split(['-', 'T', ':', '.']);
     let mut part = || parts.next()?.parse::<u64>().ok();
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_the_calendar() {
+    fn timestamps_parse_to_unix_time() {
         let at = |text| time(text).unwrap().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(at("1970-01-01T00:00:00.000001Z"), Duration::from_micros(1));
         assert_eq!(at("2000-02-29T12:00:00.000000Z"), Duration::from_secs(951_825_600));
@@ -80,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_not_complete_is_none() {
+    fn parse_rejects_an_incomplete_line() {
         let line = r#"{"timestamp":"2026-01-31T10:00:00.000100Z","level":"INFO","fields":{"message":"this agent leads"}}"#;
         assert_eq!(parse(line).unwrap().fields.message, "this agent leads");
         assert!(parse(&line[..40]).is_none());

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
-    fleet::{SERVICE, Shape},
+    fleet::{SERVICE, FleetOptions},
     programs::Programs,
     releases::{self, Recipe},
 };
@@ -22,21 +22,20 @@ use tokio::task::spawn_blocking;
 use crate::{
     Run, origin,
     report::{Figure, Section, Table},
-    stage::Stage,
+    fixture::Fixture,
     stats::{Samples, median, ms},
 };
 
-/// The release has so many files of this size.
 const FILES: usize = 200;
 const FILE_BYTES: usize = 1_000_000;
-/// Half of each block is noise, so that the archive is about half as large.
+/// Half of each block is random, so that the release compresses to about half its size.
 const BLOCK_BYTES: usize = 1_000;
-/// What it may cost at most.
+/// The highest acceptable time ratio.
 const TARGET: f64 = 1.2;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let is_here = |program: &&str| Command::new(program).arg("--version").output().is_ok();
-    if !["curl", "zstd", "tar"].iter().all(is_here) {
+    let is_installed = |program: &&str| Command::new(program).arg("--version").output().is_ok();
+    if !["curl", "zstd", "tar"].iter().all(is_installed) {
         let mut section = run.section();
         section
             .notes
@@ -46,9 +45,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let files = run.size(2, FILES);
     let rounds = run.size(1, 9);
     let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
-    let dir = dir.with_context(|| format!("make a directory below {}", run.dir.display()))?;
+    let dir = dir.with_context(|| format!("create a directory below {}", run.dir.display()))?;
     let archive = pack(&write_release(dir.path(), files)?, dir.path())?;
-    let packed = fs::metadata(&archive).context("look at the archive")?.len() / 1_000_000;
+    let packed = fs::metadata(&archive).context("read the archive's size")?.len() / 1_000_000;
     let address = serve(&archive, 2 * rounds)?;
     let mut bare = Samples::default();
     let mut flushed = Samples::default();
@@ -56,15 +55,15 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut ratios = Vec::new();
     for round in 0..rounds {
         // A new fleet, so that the release is not staged yet. One host, so that nothing is passed on.
-        let stage = Stage::formed(&run.dir, Shape { hosts: 1, ..Shape::default() }).await?;
+        let fixture = Fixture::formed(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
         let from = address.clone();
         let to = dir.path().join(round.to_string());
-        let (alone, on_disk) = spawn_blocking(move || by_hand(&from, &to)).await.context("unpack")??;
-        let took = by_agent(&stage, &address).await?;
-        bare.push(alone);
+        let (unsynced, on_disk) = spawn_blocking(move || time_curl(&from, &to)).await.context("unpack")??;
+        let took = time_agent(&fixture, &address).await?;
+        bare.push(unsynced);
         flushed.push(on_disk);
         ours.push(took);
-        ratios.push(took.as_secs_f64() / alone.as_secs_f64());
+        ratios.push(took.as_secs_f64() / unsynced.as_secs_f64());
     }
     let ratio = median(ratios);
     let what = format!("{files} MB in an archive of {packed} MB: time by that of `curl`, `zstd` and `tar`");
@@ -88,13 +87,13 @@ fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
     let recipe = Recipe::good("archived");
     let runs = dir.join("migrations");
     let root = releases::write(dir, &recipe, &programs.service, &runs).context("write a release")?;
-    let mut noise = BufReader::new(File::open("/dev/urandom").context("open the noise")?);
+    let mut random = BufReader::new(File::open("/dev/urandom").context("open /dev/urandom")?);
     let mut block = [b'a'; BLOCK_BYTES];
     for number in 0..files {
-        let file = File::create(root.join(format!("file-{number}"))).context("make a file")?;
+        let file = File::create(root.join(format!("file-{number}"))).context("create a file")?;
         let mut file = BufWriter::new(file);
         for _ in 0..FILE_BYTES / BLOCK_BYTES {
-            noise.read_exact(&mut block[..BLOCK_BYTES / 2]).context("read noise")?;
+            random.read_exact(&mut block[..BLOCK_BYTES / 2]).context("read random bytes")?;
             file.write_all(&block).context("fill a file")?;
         }
         file.flush().context("fill a file")?;
@@ -105,12 +104,12 @@ fn write_release(dir: &Path, files: usize) -> Result<PathBuf> {
 /// Packs the release at `root` into an archive in `dir`.
 pub(crate) fn pack(root: &Path, dir: &Path) -> Result<PathBuf> {
     let mut pack = Command::new(Programs::find()?.cli);
-    let said = pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
-    ensure!(said.status.success(), "pack: {}", String::from_utf8_lossy(&said.stderr));
-    Ok(String::from_utf8(said.stdout).context("the archive's name")?.trim().into())
+    let output = pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
+    ensure!(output.status.success(), "pack: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout).context("the archive's name")?.trim().into())
 }
 
-/// Sends an archive to those who ask, so many, from memory. Returns its address.
+/// Serves an archive from memory for `times` requests. Returns its URL.
 fn serve(archive: &Path, times: usize) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").context("listen as a web server")?;
     let name = archive.file_name().and_then(|name| name.to_str()).context("the archive's name")?;
@@ -120,9 +119,9 @@ fn serve(archive: &Path, times: usize) -> Result<String> {
     Ok(address)
 }
 
-/// How long it takes by hand, and how long until the disk has it.
-fn by_hand(from: &str, to: &Path) -> Result<(Duration, Duration)> {
-    fs::create_dir(to).context("make a folder")?;
+/// The time of `curl | tar`, without and with a following `sync`.
+fn time_curl(from: &str, to: &Path) -> Result<(Duration, Duration)> {
+    fs::create_dir(to).context("create a folder")?;
     let run = |script: &str| {
         let mut shell = Command::new("sh");
         let status = shell.args(["-c", script, "sh", from]).arg(to).stdin(Stdio::null()).status();
@@ -132,14 +131,14 @@ fn by_hand(from: &str, to: &Path) -> Result<(Duration, Duration)> {
     };
     let began = Instant::now();
     run("curl --silent --show-error --fail \"$1\" | tar --extract --zstd --directory \"$2\"")?;
-    let alone = began.elapsed();
+    let unsynced = began.elapsed();
     run("sync --file-system \"$2\"")?;
-    Ok((alone, began.elapsed()))
+    Ok((unsynced, began.elapsed()))
 }
 
-/// How long it takes until an agent has it.
-async fn by_agent(stage: &Stage, address: &str) -> Result<Duration> {
-    let mut client = stage.client(0).await?;
+/// The time until an agent has fetched the archive.
+async fn time_agent(fixture: &Fixture, address: &str) -> Result<Duration> {
+    let mut client = fixture.client(0).await?;
     let request = v1::FetchRequest { service: SERVICE.into(), source: address.into() };
     let began = Instant::now();
     while client.fetch(request.clone()).await.context("fetch")?.into_inner().fetched.is_some() {}

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
-    fleet::{BESIDE_PORT, SERVICE_PORT, Shape},
+    fleet::{BESIDE_PORT, SERVICE_PORT, FleetOptions},
     load::{Load, LoadOptions},
 };
 use tokio::{
@@ -22,7 +22,7 @@ use tokio::{
 use crate::{
     Run,
     report::{Figure, Section, Table},
-    stage::{Service, Stage},
+    fixture::{Service, Fixture},
     stats::median,
 };
 
@@ -83,8 +83,8 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
         beside_fallback = true
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}\n"
     );
-    let stage =
-        Stage::over_tls(&run.dir, Shape { hosts, unprobed: true, service, ..Shape::default() }).await?;
+    let fixture =
+        Fixture::over_tls(&run.dir, FleetOptions { hosts, unprobed: true, service, ..FleetOptions::default() }).await?;
     let checks = format!(
         "health_uri /
         health_port {CHECK_PORT}
@@ -93,18 +93,18 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
             Target {{http.reverse_proxy.active.target_upstream}}
         }}"
     );
-    let (_caddy, site) = caddy(&stage, &checks).await?;
+    let (_caddy, site) = caddy(&fixture, &checks).await?;
     let policy = v1::Policy { after_canary: v1::AfterCanary::Together.into(), ..Default::default() };
     // The first blue-green update waits for its drain; the figures are of the later ones.
     for name in ["first", "second"] {
         sleep(PAUSE).await;
-        stage.roll(0, &stage.release(name, APPLICATION)?, &policy).await?;
+        fixture.roll(0, &fixture.release(name, APPLICATION)?, &policy).await?;
     }
-    let load = visitors(site);
+    let load = start_load(site);
     let mut times = Times::default();
-    let cli = || Command::from(stage.fleet.cli());
+    let cli = || Command::from(fixture.fleet.cli());
     for round in 0..rounds {
-        let release = stage.release(&format!("r{round}"), APPLICATION)?;
+        let release = fixture.release(&format!("r{round}"), APPLICATION)?;
         times.updates.push(timed(cli().args(["push", &release, "--wait"])).await?);
         times.rollbacks.push(timed(cli().args(["rollback", "--wait"])).await?);
     }
@@ -114,29 +114,29 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
 }
 
 async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
-    let stage = Stage::unstarted(&run.dir, Shape { hosts, ..Shape::default() }).await?;
+    let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     for (name, text) in SCRIPTS {
-        fs::write(stage.dir().join(name), text)?;
+        fs::write(fixture.dir().join(name), text)?;
     }
-    let (_caddy, site) = caddy(&stage, "").await?;
+    let (_caddy, site) = caddy(&fixture, "").await?;
     let deploy = async |release: &str, port: u16| {
         let mut script = Command::new("bash");
-        script.args(["all-at-once.sh", release, &port.to_string()]).current_dir(stage.dir());
-        timed(script.args(stage.fleet.agents.iter().map(|agent| agent.address.ip().to_string()))).await
+        script.args(["all-at-once.sh", release, &port.to_string()]).current_dir(fixture.dir());
+        timed(script.args(fixture.fleet.agents.iter().map(|agent| agent.address.ip().to_string()))).await
     };
-    let first = stage.release("first", APPLICATION)?;
+    let first = fixture.release("first", APPLICATION)?;
     deploy(&first, SERVICE_PORT).await?;
     // Failures are not counted: a reload of Caddy can drop a connection, which Kamal's own proxy would not.
-    let _load = visitors(site);
+    let _load = start_load(site);
     let mut times = Times::default();
     for round in 0..rounds {
-        times.updates.push(deploy(&stage.release(&format!("r{round}"), APPLICATION)?, BESIDE_PORT).await?);
+        times.updates.push(deploy(&fixture.release(&format!("r{round}"), APPLICATION)?, BESIDE_PORT).await?);
         times.rollbacks.push(deploy(&first, SERVICE_PORT).await?);
     }
     Ok(times)
 }
 
-fn visitors(site: SocketAddr) -> Load {
+fn start_load(site: SocketAddr) -> Load {
     let think = Duration::from_millis(50);
     Load::start(LoadOptions {
         short_workers: 2,
@@ -156,8 +156,8 @@ async fn timed(command: &mut Command) -> Result<f64> {
 }
 
 /// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a stopped process fails.
-async fn caddy(stage: &Stage, checks: &str) -> Result<(Child, SocketAddr)> {
-    let ips = || stage.fleet.agents.iter().map(|agent| agent.address.ip());
+async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
+    let ips = || fixture.fleet.agents.iter().map(|agent| agent.address.ip());
     let ip = ips().next().context("a host")?;
     let upstreams: Vec<_> = ips().map(|ip| format!("{ip}:{SERVICE_PORT} {ip}:{BESIDE_PORT}")).collect();
     let upstreams = upstreams.join(" ");
@@ -176,10 +176,10 @@ async fn caddy(stage: &Stage, checks: &str) -> Result<(Child, SocketAddr)> {
             }}
         }}\n"
     );
-    fs::write(stage.dir().join("Caddyfile"), config)?;
+    fs::write(fixture.dir().join("Caddyfile"), config)?;
     let mut command = Command::new("caddy");
-    command.arg("run").current_dir(stage.dir()).stderr(Stdio::null()).kill_on_drop(true).env("no_proxy", "*");
-    command.envs(["XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, stage.dir())));
+    command.arg("run").current_dir(fixture.dir()).stderr(Stdio::null()).kill_on_drop(true).env("no_proxy", "*");
+    command.envs(["XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, fixture.dir())));
     let child = command.spawn().context("start caddy")?;
     let site = SocketAddr::new(ip, SITE_PORT);
     let listens = async {

@@ -1,4 +1,4 @@
-//! A peer to compare with: three members of etcd, and its lock, handed round by clients that wait for it.
+//! The etcd baseline: a three-member cluster whose clients pass a lock around.
 
 mod call;
 
@@ -16,28 +16,27 @@ use self::call::Client;
 use crate::stats::Samples;
 
 const MEMBERS: u8 = 3;
-/// Longest wait until the members have formed a group.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Before the lock is given back, so that the next client waits for it already, and its member looks out for the release: it takes a
-/// new watch into account only every 100 ms.
-const SETTLE: Duration = Duration::from_millis(150);
+/// Timeout for the cluster to form.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Delay before each unlock, so that the next client's watch is active. etcd picks up new watches every 100 ms.
+const UNLOCK_DELAY: Duration = Duration::from_millis(150);
 
-/// A group of etcd with one lock, and a client at each member. Dropping it kills the members.
+/// An etcd cluster with one lock and one client per member. Dropping it kills the members.
 pub(crate) struct Etcd {
     members: Vec<Child>,
     clients: Vec<Client>,
     holder: usize,
-    /// What the holder gives back.
+    /// The holder's key, needed to unlock.
     key: Vec<u8>,
 }
 
-/// The program, where it is installed.
+/// Finds `etcd` in `PATH`.
 pub(crate) fn program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|dir| dir.join("etcd")).find(|program| program.is_file())
 }
 
-/// What the program calls itself.
+/// The program's name and version.
 pub(crate) fn version(program: &Path) -> String {
     let output = Command::new(program).arg("--version").output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -45,7 +44,7 @@ pub(crate) fn version(program: &Path) -> String {
 }
 
 impl Etcd {
-    /// A group that has formed, with its files below `dir`; the client at the first member has the lock.
+    /// Starts a cluster with its files in `dir`. The first client holds the lock.
     pub(crate) async fn formed(program: &Path, dir: &Path) -> Result<Self> {
         let net = [crate::floor::rand_octet(), crate::floor::rand_octet()];
         let ip = |number: u8| IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number));
@@ -71,32 +70,33 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// From the release of the lock by one client to its grant to the one that waits for it at the next member.
+    /// Measures the time from an unlock until the next member's client has the lock.
     pub(crate) async fn handoffs(&mut self, times: usize) -> Result<Samples> {
         let mut samples = Samples::default();
         for _ in 0..times {
             let next = (self.holder + 1) % self.clients.len();
             let mut waiting = self.clients[next].clone();
             let waiting = tokio::spawn(async move { waiting.lock().await.map(|key| (key, Instant::now())) });
-            sleep(SETTLE).await;
+            sleep(UNLOCK_DELAY).await;
             let began = Instant::now();
             self.clients[self.holder].unlock(&self.key).await?;
             let (key, granted) = waiting.await.context("wait for the lock")??;
             samples.push(granted.saturating_duration_since(began));
-            (self.holder, self.key) = (next, key);
+            self.holder = next;
+            self.key = key;
         }
         Ok(samples)
     }
 }
 
-/// A client with a lease, once the member gives one: it has a leader then.
+/// Retries until the member grants a lease, which requires a leader.
 async fn connect(url: &str) -> Result<Client> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match Client::connect(url).await {
             Ok(client) => return Ok(client),
             Err(error) => {
-                ensure!(Instant::now() < deadline, "waited {PATIENCE:?} for etcd at {url}: {error:#}");
+                ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} for etcd at {url}: {error:#}");
             }
         }
         sleep(Duration::from_millis(200)).await;
@@ -106,7 +106,7 @@ async fn connect(url: &str) -> Result<Client> {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // One that ended by itself is as wanted.
+            // The member may have exited already.
             let _ = member.kill();
             let _ = member.wait();
         }

@@ -1,4 +1,4 @@
-//! What bare consensus costs here: three nodes of our own Raft, each a process with a disk file, around a machine that does nothing.
+//! The lower bound that consensus sets: three processes of our Raft, with logs on disk and a no-op state machine.
 
 pub(crate) mod node;
 
@@ -19,24 +19,24 @@ use tokio::{
 use crate::stats::Samples;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// Port of every node; each has an address of its own.
+/// All nodes use the same port, on different addresses.
 const PORT: u16 = 7300;
-/// Longest wait for a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for a leader election.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A bare group. Dropping it kills its processes.
-pub(crate) struct Floor {
-    nodes: Vec<Bare>,
+/// A bare Raft cluster. Dropping it kills its processes.
+pub(crate) struct BareCluster {
+    nodes: Vec<NodeProcess>,
 }
 
-struct Bare {
+struct NodeProcess {
     _child: Child,
-    asks: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    requests: ChildStdin,
+    responses: Lines<BufReader<ChildStdout>>,
 }
 
-impl Floor {
-    /// Three nodes that have formed a group, with their files below `dir`.
+impl BareCluster {
+    /// Starts three nodes with their files in `dir`, and waits for a leader.
     pub(crate) async fn formed(dir: &Path) -> Result<Self> {
         let net: [u8; 2] = [rand_octet(), rand_octet()];
         let address =
@@ -51,46 +51,46 @@ impl Floor {
             command.arg(dir.join(format!("floor-{name}"))).kill_on_drop(true);
             let mut child =
                 command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start a node")?;
-            let asks = child.stdin.take();
-            let answers = child.stdout.take();
-            let answers = BufReader::new(answers.context("a node's stdout")?).lines();
-            nodes.push(Bare { _child: child, asks: asks.context("a node's stdin")?, answers });
+            let requests = child.stdin.take();
+            let responses = child.stdout.take();
+            let responses = BufReader::new(responses.context("a node's stdout")?).lines();
+            nodes.push(NodeProcess { _child: child, requests: requests.context("a node's stdin")?, responses });
         }
         let mut floor = Self { nodes };
         floor.commits(1, 1).await?;
         Ok(floor)
     }
 
-    /// `times` runs of `commits` commits, one after the other, at the leader.
+    /// Takes `times` samples on the leader, each of `commits` sequential commits.
     pub(crate) async fn commits(&mut self, times: usize, commits: usize) -> Result<Samples> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             for node in &mut self.nodes {
                 if let Some(samples) = node.commits(times, commits).await? {
                     return Ok(samples);
                 }
             }
-            ensure!(Instant::now() < deadline, "waited {PATIENCE:?} until a bare node leads");
+            ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} until a bare node leads");
             sleep(Duration::from_millis(100)).await;
         }
     }
 }
 
-impl Bare {
+impl NodeProcess {
     async fn commits(&mut self, times: usize, commits: usize) -> Result<Option<Samples>> {
-        self.asks.write_all(format!("{times} {commits}\n").as_bytes()).await.context("ask a bare node")?;
-        let answer = self.answers.next_line().await.context("hear a bare node")?;
-        let Some(answer) = answer else { bail!("a bare node ended") };
-        if answer == node::FOLLOWS {
+        self.requests.write_all(format!("{times} {commits}\n").as_bytes()).await.context("write to a bare node")?;
+        let response = self.responses.next_line().await.context("read from a bare node")?;
+        let Some(response) = response else { bail!("a bare node ended") };
+        if response == node::NOT_LEADER {
             return Ok(None);
         }
         let micros: Vec<u64> =
-            serde_json::from_str(&answer).with_context(|| format!("a bare node said {answer}"))?;
+            serde_json::from_str(&response).with_context(|| format!("parse a bare node's response: {response}"))?;
         Ok(Some(micros.into_iter().map(Duration::from_micros).collect()))
     }
 }
 
-/// A part of a loopback address that other runs hardly draw.
+/// A random octet for loopback addresses, to keep concurrent runs apart.
 pub(crate) fn rand_octet() -> u8 {
     let drawn = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0);
     u8::try_from(drawn % 250 + 1).unwrap_or(1)

@@ -1,24 +1,25 @@
-//! From the release of a slot on one host to its grant on the next: one commit, beside a bare commit and etcd's lock.
+//! Measures the time from a slot's release on one host to its grant on the next. This takes one commit, and is
+//! compared with a bare Raft commit and with etcd's lock.
 //!
-//! An agent's own log says when: it proposes that its change is done, and it is assigned a change. Both are written with `agent=debug`.
+//! Both timestamps come from the agents' logs, at the level `agent=debug`.
 
 mod slots;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use demo::fleet::Shape;
+use demo::fleet::FleetOptions;
 
 use crate::{
     Run, agentlog,
     etcd::{self, Etcd},
-    floor::Floor,
+    floor::BareCluster,
     report::{Figure, Section, Table},
-    stage::{Service, Stage, policy},
+    fixture::{Service, Fixture, policy},
     stats::{Samples, ms},
 };
 
-/// Hosts of the fleet: three voters, and one host that follows.
+/// Three voters and one non-voter.
 const HOSTS: usize = 4;
 /// One entry frees a slot and grants it.
 const COMMITS: usize = 1;
@@ -28,16 +29,16 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let pushes = run.size(2, 12);
     let times = run.size(5, 40);
     let agent = "log = \"info,agent=debug\"\nlog_format = \"json\"\n".to_owned();
-    let stage = Stage::formed(&run.dir, Shape { hosts: HOSTS, agent, ..Shape::default() }).await?;
+    let fixture = Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
     let policy = policy(1, Duration::ZERO);
-    let releases = [stage.release("a", Service::default())?, stage.release("b", Service::default())?];
+    let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
-        stage.roll(0, release, &policy).await.context("stage both releases")?;
+        fixture.roll(0, release, &policy).await.context("stage both releases")?;
     }
-    let mut floor = Floor::formed(stage.dir()).await?;
+    let mut floor = BareCluster::formed(fixture.dir()).await?;
     let program = etcd::program();
     let mut etcd = match &program {
-        Some(program) => Some(Etcd::formed(program, stage.dir()).await?),
+        Some(program) => Some(Etcd::formed(program, fixture.dir()).await?),
         None => None,
     };
     let mut bare = Samples::default();
@@ -47,22 +48,22 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         eprintln!("  round {round} of {rounds}");
         bare.add(floor.commits(times, COMMITS).await?);
         for push in 0..pushes {
-            // Both are staged everywhere; the one that runs is not pushed.
-            rolled.push(stage.roll(push % HOSTS, &releases[push % 2], &policy).await?.id);
+            // Alternate between the two releases, which are staged on all hosts.
+            rolled.push(fixture.roll(push % HOSTS, &releases[push % 2], &policy).await?.id);
         }
         if let Some(etcd) = &mut etcd {
             theirs.add(etcd.handoffs(times).await?);
         }
     }
-    let logs = stage.fleet.agents.iter().map(|agent| agentlog::read(&agent.log));
+    let logs = fixture.fleet.agents.iter().map(|agent| agentlog::read(&agent.log));
     let ours = slots::handoffs(logs.collect::<Result<Vec<_>>>()?.concat(), &rolled);
     let expected = rolled.len() * (HOSTS - 1);
     ensure!(ours.len() == expected, "{} handoffs are in the logs, not {expected}", ours.len());
     let theirs = program.map(|program| (etcd::version(&program), theirs));
-    Ok(conclude(run, &ours, &bare, theirs.as_ref()))
+    Ok(summarize(run, &ours, &bare, theirs.as_ref()))
 }
 
-fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Samples)>) -> Section {
+fn summarize(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Samples)>) -> Section {
     let mut section = run.section();
     let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
     let ratio = micros(ours.p50()) / micros(bare.p50()).max(1.0);
@@ -81,7 +82,7 @@ fn conclude(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, Sa
     } else {
         section
             .notes
-            .push("etcd is not installed here: there is nothing to compare with beside the floor.".into());
+            .push("etcd is not installed here: the only baseline is a bare commit.".into());
     }
     let mut table = Table::new("The times", ["what", "p50", "p99", "samples"]);
     let mut row = |what: String, samples: &Samples| {

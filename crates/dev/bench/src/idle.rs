@@ -1,4 +1,4 @@
-//! What agents and keepers take while nothing happens, and how large the programs are.
+//! Measures the resource usage of idle agents and keepers, and the size of the executables.
 
 mod monitoring;
 
@@ -11,31 +11,31 @@ use std::{
 
 use anyhow::{Context, Result};
 use api::v1;
-use demo::{fleet::Shape, reaper};
+use demo::{fleet::FleetOptions, reaper};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     Run,
     report::{Figure, Section, Table},
-    stage::{Service, Stage, policy},
+    fixture::{Service, Fixture, policy},
     stats::median,
 };
 
-/// Rest before the fleet is looked at, so that what follows a rollout is over.
-const REST: Duration = Duration::from_secs(5);
-/// Most memory of an agent, in MB.
+/// Delay before sampling, so that work after a rollout has finished.
+const SETTLE_TIME: Duration = Duration::from_secs(5);
+/// The memory target for an agent.
 const AGENT_MB: f64 = 25.0;
-/// Most memory of a keeper, in MB.
+/// The memory target for a keeper.
 const KEEPER_MB: f64 = 5.0;
-/// Most of one core that an agent takes, in hundredths.
+/// The CPU target for an agent, in percent of one core.
 const AGENT_CPU: f64 = 0.5;
 /// The largest ratio of an agent's memory with monitoring to that without.
 const MONITORING_RATIO: f64 = 1.1;
 const RELEASES: [&str; 2] = ["a", "b"];
-/// Largest size of both programs, in MB.
+/// The size target for each executable.
 const PROGRAM_MB: f64 = 15.0;
 
-/// What an agent is to the group.
+/// An agent's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     Leader,
@@ -49,12 +49,12 @@ const ROLES: [(Role, &str); 3] = [
     (Role::Follower, "agent that follows"),
 ];
 
-/// What one process takes.
+/// The resource usage of one process.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Taken {
+pub(crate) struct Usage {
     pub(crate) rss_mb: f64,
     pub(crate) anonymous_mb: f64,
-    /// Of one core, in hundredths.
+    /// In percent of one core.
     pub(crate) cpu: f64,
 }
 
@@ -62,56 +62,56 @@ pub(crate) struct Taken {
 struct Sample {
     agents: BTreeMap<u32, Role>,
     keepers: BTreeSet<u32>,
-    taken: BTreeMap<u32, Taken>,
+    usage: BTreeMap<u32, Usage>,
     interval: Duration,
 }
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let shape = Shape { hosts: run.size(3, 10), ..Shape::default() };
-    let stage = Stage::over_tls(&run.dir, shape.clone()).await?;
-    roll(&stage).await?;
-    let off = sample(run, &stage).await?;
-    let mut section = conclude(run, &stage, &off);
-    drop(stage);
+    let options = FleetOptions { hosts: run.size(3, 10), ..FleetOptions::default() };
+    let fixture = Fixture::over_tls(&run.dir, options.clone()).await?;
+    roll(&fixture).await?;
+    let off = sample(run, &fixture).await?;
+    let mut section = summarize(run, &fixture, &off);
+    drop(fixture);
 
-    let mut stage = Stage::unstarted_over_tls(&run.dir, shape).await?;
-    let mut receiver = monitoring::Receiver::configure(&mut stage).await?;
-    stage.form().await?;
+    let mut fixture = Fixture::unstarted_over_tls(&run.dir, options).await?;
+    let mut receiver = monitoring::Receiver::configure(&mut fixture).await?;
+    fixture.form().await?;
     let measured = async {
-        roll(&stage).await?;
+        roll(&fixture).await?;
         receiver.notified_of(RELEASES.len()).await?;
-        sample(run, &stage).await
+        sample(run, &fixture).await
     };
     let on = tokio::select! {
         on = measured => on?,
-        failed = monitoring::poll(&stage) => match failed? {},
+        failed = monitoring::poll(&fixture) => match failed? {},
     };
     compare(&mut section, &off, &on);
     Ok(section)
 }
 
-async fn roll(stage: &Stage) -> Result<()> {
+async fn roll(fixture: &Fixture) -> Result<()> {
     for name in RELEASES {
-        stage.roll(0, &stage.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture.roll(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
     Ok(())
 }
 
-async fn sample(run: &Run, stage: &Stage) -> Result<Sample> {
-    let hosts = stage.fleet.agents.len();
-    sleep(if run.quick { Duration::ZERO } else { REST }).await;
-    let roles = roles(stage).await?;
+async fn sample(run: &Run, fixture: &Fixture) -> Result<Sample> {
+    let hosts = fixture.fleet.agents.len();
+    sleep(if run.quick { Duration::ZERO } else { SETTLE_TIME }).await;
+    let roles = roles(fixture).await?;
     let interval = Duration::from_secs(if run.quick { 1 } else { 20 });
     let mut agents = BTreeMap::new();
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         let pid = agent.pid().with_context(|| format!("the agent of {} does not run", agent.host))?;
         agents.insert(pid, roles[&agent.host]);
     }
-    let keepers = helpers(stage, "keeper");
+    let keepers = helpers(fixture, "keeper");
     anyhow::ensure!(keepers.len() == hosts, "there are {} keepers on {hosts} hosts", keepers.len());
     let pids: Vec<u32> = agents.keys().chain(&keepers).copied().collect();
-    let taken = watch(&pids, interval).await?;
-    Ok(Sample { agents, keepers, taken, interval })
+    let usage = watch(&pids, interval).await?;
+    Ok(Sample { agents, keepers, usage, interval })
 }
 
 /// Adds the cost of monitoring.
@@ -125,10 +125,10 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
         if [off, on].iter().any(|sample| !sample.agents.values().any(|it| *it == role)) {
             continue;
         }
-        let medians = |which: fn(&Taken) -> f64| {
+        let medians = |metric: fn(&Usage) -> f64| {
             [off, on].map(|sample| {
                 let agents = sample.agents.iter().filter(|(_, it)| **it == role);
-                median(agents.map(|(pid, _)| which(&sample.taken[pid])))
+                median(agents.map(|(pid, _)| metric(&sample.usage[pid])))
             })
         };
         let cell = |[off, on]: [f64; 2], unit| format!("{off:.2} → {on:.2} {unit}");
@@ -141,11 +141,11 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
             cell(medians(|it| it.cpu), "%"),
         ]);
     }
-    let most = on.agents.keys().map(|pid| on.taken[pid].rss_mb).fold(0.0, f64::max);
+    let highest = on.agents.keys().map(|pid| on.usage[pid].rss_mb).fold(0.0, f64::max);
     let samples = on.agents.len();
     section.figures.extend([
-        Figure::new("agent at rest with monitoring, resident, most", format!("{most:.2} MB"), samples)
-            .number(most, "MB"),
+        Figure::new("agent at rest with monitoring, resident, most", format!("{highest:.2} MB"), samples)
+            .number(highest, "MB"),
         Figure::new("resident with monitoring by without, worst role", format!("{worst:.3}"), samples)
             .number(worst, "ratio")
             .target(format!("≤ {MONITORING_RATIO}"), worst <= MONITORING_RATIO),
@@ -158,26 +158,26 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     ));
 }
 
-fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval }: &Sample) -> Section {
+fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, interval }: &Sample) -> Section {
     let mut section = run.section();
-    let of = |pids: &[u32]| -> Vec<Taken> { pids.iter().filter_map(|pid| taken.get(pid).copied()).collect() };
-    let agents_taken = of(&agents.keys().copied().collect::<Vec<_>>());
-    let keepers_taken = of(&keepers.iter().copied().collect::<Vec<_>>());
-    let most = |taken: &[Taken], which: fn(&Taken) -> f64| taken.iter().map(which).fold(0.0, f64::max);
+    let of = |pids: &[u32]| -> Vec<Usage> { pids.iter().filter_map(|pid| usage.get(pid).copied()).collect() };
+    let agent_usage = of(&agents.keys().copied().collect::<Vec<_>>());
+    let keeper_usage = of(&keepers.iter().copied().collect::<Vec<_>>());
+    let highest = |usage: &[Usage], metric: fn(&Usage) -> f64| usage.iter().map(metric).fold(0.0, f64::max);
     let mut figure = |what: &str, value: f64, unit: &'static str, limit: f64, samples: usize| {
         let figure = Figure::new(what, format!("{value:.2} {unit}"), samples).number(value, unit);
         section.figures.push(figure.target(format!("≤ {limit} {unit}"), value <= limit));
     };
-    figure("agent at rest, resident, most", most(&agents_taken, |t| t.rss_mb), "MB", AGENT_MB, agents.len());
-    figure("agent at rest, of a core, most", most(&agents_taken, |t| t.cpu), "%", AGENT_CPU, agents.len());
+    figure("agent at rest, resident, most", highest(&agent_usage, |t| t.rss_mb), "MB", AGENT_MB, agents.len());
+    figure("agent at rest, of a core, most", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
     figure(
         "supervisor at rest, resident, most",
-        most(&keepers_taken, |t| t.rss_mb),
+        highest(&keeper_usage, |t| t.rss_mb),
         "MB",
         KEEPER_MB,
         keepers.len(),
     );
-    let programs = [("deployinatord", &stage.programs().agent), ("deployinator", &stage.programs().cli)];
+    let programs = [("deployinatord", &fixture.programs().agent), ("deployinator", &fixture.programs().cli)];
     for (name, path) in programs {
         figure(&format!("program {name}"), size_mb(path), "MB", PROGRAM_MB, 1);
     }
@@ -185,12 +185,12 @@ fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval 
         "Each kind of process, median",
         ["process", "resident", "of that its own memory", "of a core", "number"],
     );
-    let mut row = |name: &str, taken: &[Taken]| {
-        let of = |which: fn(&Taken) -> f64| median(taken.iter().map(which));
+    let mut row = |name: &str, usage: &[Usage]| {
+        let of = |metric: fn(&Usage) -> f64| median(usage.iter().map(metric));
         let rss = of(|t| t.rss_mb);
         let anonymous = of(|t| t.anonymous_mb);
         let cpu = of(|t| t.cpu);
-        let number = taken.len().to_string();
+        let number = usage.len().to_string();
         table.row([
             name.into(),
             format!("{rss:.1} MB"),
@@ -205,9 +205,9 @@ fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval 
             row(name, &of(&pids));
         }
     }
-    row("supervisor", &keepers_taken);
+    row("supervisor", &keeper_usage);
     section.tables.push(table);
-    let hosts = stage.fleet.agents.len();
+    let hosts = fixture.fleet.agents.len();
     let seconds = interval.as_secs();
     section.notes.push(format!(
         "{hosts} hosts with TLS and the default timers, at rest for {seconds} s; 1 MB is 1,000,000 bytes."
@@ -215,47 +215,47 @@ fn conclude(run: &Run, stage: &Stage, Sample { agents, keepers, taken, interval 
     section
 }
 
-/// What each agent is to the group.
-async fn roles(stage: &Stage) -> Result<BTreeMap<String, Role>> {
-    let shown = stage.client(0).await?.cluster_show(v1::ClusterShowRequest::default()).await?.into_inner();
+/// The role of each agent, by host.
+async fn roles(fixture: &Fixture) -> Result<BTreeMap<String, Role>> {
+    let shown = fixture.client(0).await?.cluster_show(v1::ClusterShowRequest::default()).await?.into_inner();
     let voters: BTreeSet<String> = shown.voters.into_iter().map(|member| member.host).collect();
     let role = |host: &String| match () {
         () if shown.leader.as_ref() == Some(host) => Role::Leader,
         () if voters.contains(host) => Role::Voter,
         () => Role::Follower,
     };
-    Ok(stage.fleet.agents.iter().map(|agent| (agent.host.clone(), role(&agent.host))).collect())
+    Ok(fixture.fleet.agents.iter().map(|agent| (agent.host.clone(), role(&agent.host))).collect())
 }
 
-/// The processes of a stage that run in this mode: `keeper` or `responder`.
-pub(crate) fn helpers(stage: &Stage, mode: &str) -> BTreeSet<u32> {
+/// The fixture's processes that run in this mode: `keeper` or `responder`.
+pub(crate) fn helpers(fixture: &Fixture, mode: &str) -> BTreeSet<u32> {
     let has_mode = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(mode.as_bytes())
     };
-    let of_stage = reaper::descendants().into_iter().filter(|pid| reaper::uses_dir(*pid, stage.dir()));
-    of_stage.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).filter(has_mode).collect()
+    let processes = reaper::descendants().into_iter().filter(|pid| reaper::uses_dir(*pid, fixture.dir()));
+    processes.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).filter(has_mode).collect()
 }
 
-/// Looks at processes for a while.
-pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Taken>> {
-    let times = |pids: &[u32]| pids.iter().map(|pid| ran(*pid)).collect::<Result<Vec<Duration>>>();
+/// Measures the resource usage of processes over `interval`.
+pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u32, Usage>> {
+    let times = |pids: &[u32]| pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<Duration>>>();
     let before = times(pids)?;
     let began = Instant::now();
     sleep(interval).await;
     let after = times(pids)?;
     let took = began.elapsed();
-    let mut taken = BTreeMap::new();
+    let mut usage = BTreeMap::new();
     for ((pid, before), after) in pids.iter().zip(before).zip(after) {
         let (rss_mb, anonymous_mb) = memory(*pid)?;
         let cpu = 100.0 * after.saturating_sub(before).as_secs_f64() / took.as_secs_f64();
-        taken.insert(*pid, Taken { rss_mb, anonymous_mb, cpu });
+        usage.insert(*pid, Usage { rss_mb, anonymous_mb, cpu });
     }
-    Ok(taken)
+    Ok(usage)
 }
 
-/// How long a process has run, to 10 ms. The finer counts of its threads would lose those that end meanwhile.
-fn ran(pid: u32) -> Result<Duration> {
+/// A process's CPU time, to 10 ms. The finer per-thread counters would miss threads that have exited.
+fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     let (_, fields) = text.rsplit_once(") ").with_context(|| format!("{path} names no process"))?;
@@ -264,7 +264,7 @@ fn ran(pid: u32) -> Result<Duration> {
     Ok(Duration::from_millis(10 * ticks))
 }
 
-/// Resident memory of a process, and what of it belongs to no file, in MB.
+/// A process's resident memory and its anonymous part, in MB.
 fn memory(pid: u32) -> Result<(f64, f64)> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
@@ -273,10 +273,10 @@ fn memory(pid: u32) -> Result<(f64, f64)> {
         line.split_ascii_whitespace().next()?.parse::<f64>().ok().map(|kib| kib * 1024.0 / 1e6)
     };
     let both = field("VmRSS:").zip(field("RssAnon:"));
-    both.with_context(|| format!("{path} says nothing of memory"))
+    both.with_context(|| format!("{path} has no memory fields"))
 }
 
 fn size_mb(path: &Path) -> f64 {
     #[allow(clippy::cast_precision_loss, reason = "programs are smaller than that")]
-    fs::metadata(path).map_or(0.0, |about| about.len() as f64 / 1e6)
+    fs::metadata(path).map_or(0.0, |metadata| metadata.len() as f64 / 1e6)
 }

@@ -1,4 +1,4 @@
-//! How long a rollout stands still when its leader is lost: killed, or stopped in order.
+//! Measures how long a rollout stalls when the leader is killed or stopped gracefully.
 
 use std::{
     path::Path,
@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, event::Detail, events_response::Item};
-use demo::fleet::{SERVICE, Shape};
+use demo::fleet::{SERVICE, FleetOptions};
 use rustix::process::Signal;
 use tokio::{
     sync::mpsc,
@@ -17,7 +17,7 @@ use tokio::{
 use crate::{
     Run, agentlog,
     report::{Figure, Section, Table},
-    stage::{Service, Stage, policy, since},
+    fixture::{Service, Fixture, policy, since},
     stats::{Samples, ms},
 };
 
@@ -25,14 +25,13 @@ use crate::{
 const HOSTS: usize = 5;
 /// The largest election timeout, as configured by default.
 const ELECTION_MAX: Duration = Duration::from_secs(2);
-/// Longest pause after a leader that was stopped in order.
+/// The target for the stall after a graceful stop.
 const STOP_TARGET: Duration = Duration::from_millis(100);
-/// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The service starts as slowly as that, so that there is time to strike.
-const START: Duration = Duration::from_millis(40);
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The service's startup delay, which leaves time to signal the leader.
+const START_DELAY: Duration = Duration::from_millis(40);
 
-/// What an agent logs when it begins to lead.
+/// The log message of a new leader.
 const LEADS: &str = "this agent leads";
 
 /// How the leader is lost.
@@ -42,47 +41,47 @@ enum Loss {
     Stopped,
 }
 
-/// What became of it.
-struct Struck {
-    /// From the loss until another agent led.
-    led: Duration,
-    /// From the loss until an event was heard of that was made after it, under the next leader.
-    went_on: Duration,
+/// Recovery times, measured from the loss of the leader.
+struct Failover {
+    /// Until another agent became the leader.
+    elected: Duration,
+    /// Until the first event of the new leader was received.
+    resumed: Duration,
 }
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let agent = "log_format = \"json\"\n".to_owned();
-    let mut stage = Stage::formed(&run.dir, Shape { hosts: HOSTS, agent, ..Shape::default() }).await?;
-    let service = Service { start: START, ..Service::default() };
-    let releases = [stage.release("a", service)?, stage.release("b", service)?];
+    let mut fixture = Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+    let service = Service { start: START_DELAY, ..Service::default() };
+    let releases = [fixture.release("a", service)?, fixture.release("b", service)?];
     for release in &releases {
-        stage.roll(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
+        fixture.roll(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
     }
     let mut section = run.section();
     let mut table = Table::new("The times", ["what", "p50", "most", "samples"]);
     let mut pushes = 0;
     for (loss, times) in [(Loss::Killed, run.size(1, 7)), (Loss::Stopped, run.size(1, 15))] {
-        let mut led = Samples::default();
-        let mut went_on = Samples::default();
+        let mut elected = Samples::default();
+        let mut resumed = Samples::default();
         for _ in 0..times {
-            let struck = strike(&mut stage, &releases[pushes % 2], loss).await?;
-            eprintln!("  {loss:?}: led after {}, went on after {}", ms(struck.led), ms(struck.went_on));
-            led.push(struck.led);
-            went_on.push(struck.went_on);
+            let failover = measure_failover(&mut fixture, &releases[pushes % 2], loss).await?;
+            eprintln!("  {loss:?}: elected after {}, resumed after {}", ms(failover.elected), ms(failover.resumed));
+            elected.push(failover.elected);
+            resumed.push(failover.resumed);
             pushes += 1;
         }
-        let (what, most) = match loss {
+        let (what, limit) = match loss {
             Loss::Killed => ("killed (SIGKILL)", ELECTION_MAX * 2),
             Loss::Stopped => ("stopped (SIGTERM)", STOP_TARGET),
         };
         let figure =
-            Figure::new(format!("leader {what} → the rollout goes on, most"), ms(went_on.max()), times);
+            Figure::new(format!("leader {what} → the rollout goes on, most"), ms(resumed.max()), times);
         section.figures.push(
             figure
-                .number(went_on.max().as_secs_f64() * 1000.0, "ms")
-                .target(format!("≤ {}", ms(most)), went_on.max() <= most),
+                .number(resumed.max().as_secs_f64() * 1000.0, "ms")
+                .target(format!("≤ {}", ms(limit)), resumed.max() <= limit),
         );
-        for (name, samples) in [("another one leads", &led), ("the rollout goes on", &went_on)] {
+        for (name, samples) in [("another one leads", &elected), ("the rollout goes on", &resumed)] {
             let cells =
                 [format!("{what} → {name}"), ms(samples.p50()), ms(samples.max()), samples.len().to_string()];
             table.row(cells);
@@ -92,50 +91,50 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-/// Rolls, and takes the leader away while another host is in the middle of its change.
-async fn strike(stage: &mut Stage, release: &str, loss: Loss) -> Result<Struck> {
-    let status = all_well(stage).await?;
+/// Starts a rollout, and ends the leader while another host is in the middle of its change.
+async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> Result<Failover> {
+    let status = wait_until_steady(fixture).await?;
     let leader = status.leader.context("a leader")?;
-    let victim = stage.fleet.number(&leader).context("the leader's host")?;
+    let victim = fixture.fleet.number(&leader).context("the leader's host")?;
     let survivor = (0..HOSTS).find(|number| *number != victim).context("another host")?;
-    let mut client = stage.client(survivor).await?;
-    let push = stage.push(&mut client, release, &policy(1, Duration::ZERO)).await?;
-    let mut events = follow(stage, survivor, push.after).await?;
-    let mut heard = Vec::new();
-    while !heard.iter().any(|(_, event): &(SystemTime, v1::Event)| starts_elsewhere(event, &leader)) {
-        let event = timeout(PATIENCE, events.recv()).await.context("wait until a host starts the release")?;
-        heard.push(event.context("the events broke off")?);
+    let mut client = fixture.client(survivor).await?;
+    let push = fixture.push(&mut client, release, &policy(1, Duration::ZERO)).await?;
+    let mut events = follow(fixture, survivor, push.after).await?;
+    let mut received = Vec::new();
+    while !received.iter().any(|(_, event): &(SystemTime, v1::Event)| starts_elsewhere(event, &leader)) {
+        let event = timeout(TIMEOUT, events.recv()).await.context("wait until a host starts the release")?;
+        received.push(event.context("the event stream ended")?);
     }
-    let struck = SystemTime::now();
+    let lost_at = SystemTime::now();
     match loss {
-        Loss::Killed => drop(stage.fleet.kill(victim)?),
-        Loss::Stopped => stage.fleet.signal(victim, Signal::TERM)?,
+        Loss::Killed => drop(fixture.fleet.kill(victim)?),
+        Loss::Stopped => fixture.fleet.signal(victim, Signal::TERM)?,
     }
     let logs: Vec<_> = (0..HOSTS)
         .filter(|number| *number != victim)
-        .map(|number| stage.fleet.agents[number].log.clone())
+        .map(|number| fixture.fleet.agents[number].log.clone())
         .collect();
-    let led = new_leader(&logs, struck).await?;
-    let went_on = loop {
-        let event = timeout(PATIENCE, events.recv()).await.context("wait until the rollout goes on")?;
-        let (arrived, event) = event.context("the events broke off")?;
-        // Made after the other one led, so that it was committed by it. Events say when to the millisecond.
-        if UNIX_EPOCH + Duration::from_millis(event.at_ms) > led {
+    let elected = new_leader(&logs, lost_at).await?;
+    let resumed = loop {
+        let event = timeout(TIMEOUT, events.recv()).await.context("wait until the rollout resumes")?;
+        let (arrived, event) = event.context("the event stream ended")?;
+        // An event after the election was committed by the new leader. Event times have millisecond precision.
+        if UNIX_EPOCH + Duration::from_millis(event.at_ms) > elected {
             break arrived;
         }
     };
     if loss == Loss::Stopped {
-        stage.fleet.stop(victim).await?;
+        fixture.fleet.stop(victim).await?;
     }
-    stage.fleet.start(victim)?;
-    let code = stage.ended(&mut client, &push).await?;
+    fixture.fleet.start(victim)?;
+    let code = fixture.ended(&mut client, &push).await?;
     ensure!(code == 0, "rollout {} ended with exit code {code}", push.rollout);
-    Ok(Struck { led: since(struck, led), went_on: since(struck, went_on) })
+    Ok(Failover { elected: since(lost_at, elected), resumed: since(lost_at, resumed) })
 }
 
-/// Waits until nothing is under way and every host is in service.
-async fn all_well(stage: &mut Stage) -> Result<v1::StatusResponse> {
-    let well = |status: &v1::StatusResponse| {
+/// Waits until no rollout is active and every host is in service.
+async fn wait_until_steady(fixture: &mut Fixture) -> Result<v1::StatusResponse> {
+    let is_steady = |status: &v1::StatusResponse| {
         status.leader.is_some()
             && status.services.iter().all(|service| {
                 let hosts = &service.hosts;
@@ -145,23 +144,23 @@ async fn all_well(stage: &mut Stage) -> Result<v1::StatusResponse> {
                     })
             })
     };
-    stage.fleet.wait_for("every host is in service", PATIENCE, well).await
+    fixture.fleet.wait_for("every host is in service", TIMEOUT, is_steady).await
 }
 
-/// Whether a host other than this one was told to start the new release.
-fn starts_elsewhere(event: &v1::Event, but: &str) -> bool {
-    let elsewhere = event.host.as_deref().is_some_and(|host| host != but);
+/// Whether the event shows a host other than `except` starting the new release.
+fn starts_elsewhere(event: &v1::Event, except: &str) -> bool {
+    let elsewhere = event.host.as_deref().is_some_and(|host| host != except);
     elsewhere && matches!(&event.detail, Some(Detail::HostMoved(moved)) if moved.to() == HostPhase::Starting)
 }
 
-/// The events at one agent, each with the time at which it was heard of.
+/// Streams one agent's events, each with its arrival time.
 async fn follow(
-    stage: &Stage,
+    fixture: &Fixture,
     number: usize,
     after: Option<v1::Cursor>,
 ) -> Result<mpsc::UnboundedReceiver<(SystemTime, v1::Event)>> {
     let request = v1::EventsRequest { service: Some(SERVICE.into()), after, follow: true, with_system: true };
-    let mut stream = stage.client(number).await?.events(request).await?.into_inner();
+    let mut stream = fixture.client(number).await?.events(request).await?.into_inner();
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
         while let Ok(Some(answer)) = stream.message().await {
@@ -175,21 +174,21 @@ async fn follow(
     Ok(receiver)
 }
 
-/// When one of these agents first said that it leads, after `from`.
+/// The first time after `from` at which one of these agents became the leader.
 async fn new_leader(logs: &[impl AsRef<Path>], from: SystemTime) -> Result<SystemTime> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        let mut led = Vec::new();
+        let mut elected = Vec::new();
         for log in logs {
             let lines = agentlog::read(log.as_ref())?.into_iter();
-            led.extend(
-                lines.filter(|line| line.fields.message == LEADS && from <= line.at).map(|line| line.at),
+            elected.extend(
+                lines.filter(|line| line.fields.message == LEADS && line.at >= from).map(|line| line.at),
             );
         }
-        if let Some(first) = led.into_iter().min() {
+        if let Some(first) = elected.into_iter().min() {
             return Ok(first);
         }
-        ensure!(Instant::now() < deadline, "waited {PATIENCE:?} until another agent leads");
+        ensure!(Instant::now() < deadline, "waited {TIMEOUT:?} until another agent leads");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,12 +1,11 @@
-//! `cargo xtask bench`: measures what a rollout costs beside what the service itself takes, and beside floors of the
-//! same run.
+//! `cargo xtask bench`: measures the cost of rollouts, relative to the service's own time and to baselines.
 //!
-//! Promise: every figure was measured by this run, on this machine, and so was what it is compared with. Machines
-//! differ, and a shared one differs from minute to minute, so figures are ratios within one run where possible. What
-//! the service took is the word of the service and the balancer: an agent's own events contain what the agent waited.
+//! Guarantees: every figure and its baseline are measured in the same run on this machine. Speed varies between
+//! machines, and over time on a shared one, so figures are ratios where possible. The service's own time comes from
+//! the service and the balancer, because an agent's events include the agent's delays.
 //!
-//! Absent on purpose: ways into an agent other than its API, its log, its signals and what the system says of its
-//! process. Counters in the agent would be shipped only to be measured.
+//! Out of scope: instrumenting the agent, which would ship counters only for benchmarks. They use its API, logs,
+//! signals and process statistics.
 
 mod agentlog;
 mod archive;
@@ -25,7 +24,7 @@ mod report;
 mod responder;
 mod scale;
 mod spread;
-mod stage;
+mod fixture;
 mod stats;
 mod tls;
 mod traffic;
@@ -50,13 +49,14 @@ struct Arguments {
     /// Measure only this; can be given more than once.
     #[arg(long, value_name = "PART", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Small fleets and few samples: shows that everything can be measured, and measures nothing.
+    /// Use small fleets and few samples, as a smoke test. The figures are not meaningful.
     #[arg(long)]
     quick: bool,
     /// How many agents `scale` starts; each takes about 5 MB.
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u16).range(10..=1200))]
     agents: u16,
-    /// Their `timers.sighting`; five of them make a host silent. For a machine that so many agents would fill at rest.
+    /// The agents' `timers.sighting` in `scale`. A host is silent after five intervals. Raise it if idle agents
+    /// saturate the machine.
     #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=60))]
     sighting: u16,
     /// Write the result as JSON to this file as well.
@@ -65,17 +65,17 @@ struct Arguments {
     /// Write the result into docs/benchmarks.md, below the working directory.
     #[arg(long)]
     write: bool,
-    /// Where state directories are made: on the disk that is to be measured.
+    /// Parent of the state directories. Choose one on the disk to measure.
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
     #[command(subcommand)]
     role: Option<Role>,
 }
 
-/// What this program is when it is not asked to measure.
+/// Helper processes that the benchmarks start.
 #[derive(Debug, clap::Subcommand)]
 enum Role {
-    /// A bare Raft node, as a floor.
+    /// A bare Raft node, as a baseline.
     #[command(hide = true)]
     Node(floor::node::Options),
     /// A web server, as a process that can run in another network namespace.
@@ -83,13 +83,13 @@ enum Role {
     Origin(origin::Options),
 }
 
-/// What can be measured.
+/// The available benchmarks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Part {
-    /// An update and a rollback behind Caddy, beside a script with Kamal's method.
+    /// An update and a rollback behind Caddy, compared with a script with Kamal's method.
     Deploy,
-    /// A whole rollout, beside what the service itself took.
+    /// A whole rollout, compared with the service's own time.
     Overhead,
     /// From a slot's release on one host to its grant on the next.
     Handoff,
@@ -99,13 +99,13 @@ enum Part {
     Leader,
     /// Memory and processor of a fleet at rest, and the size of the programs.
     Idle,
-    /// Memory and processor time of a check responder, beside a keeper.
+    /// Memory and processor time of a check responder, compared with a keeper.
     Responder,
     /// Bytes and messages between agents.
     Traffic,
-    /// A release that is fetched as an archive, beside `curl | tar`.
+    /// A release that is fetched as an archive, compared with `curl | tar`.
     Archive,
-    /// A rollout with TLS, beside one without.
+    /// A rollout with TLS, compared with one without.
     Tls,
     /// Rollouts with a second port and without: one host under load, and long drains.
     Beside,
@@ -163,7 +163,7 @@ impl Part {
     }
 }
 
-/// How a part is to be measured.
+/// The settings for one benchmark.
 struct Run {
     part: Part,
     quick: bool,
@@ -173,12 +173,12 @@ struct Run {
 }
 
 impl Run {
-    /// A size of the quick run, or of the real one.
-    fn size(&self, quick: usize, real: usize) -> usize {
-        if self.quick { quick } else { real }
+    /// Chooses the size for a quick run or a full one.
+    fn size(&self, quick: usize, full: usize) -> usize {
+        if self.quick { quick } else { full }
     }
 
-    /// Nothing measured yet.
+    /// An empty report section.
     fn section(&self) -> Section {
         Section {
             part: self.part,
@@ -230,9 +230,9 @@ async fn bench(arguments: Arguments) -> Result<()> {
         std::env::args().skip(1).fold("cargo xtask bench".to_owned(), |line, word| format!("{line} {word}"));
     let machine = Machine::here(&arguments.dir);
     let mut report = Report { command, version: report::version(), machine, sections: Vec::new() };
-    let asked = |part: &Part| arguments.only.is_empty() || arguments.only.contains(part);
+    let is_selected = |part: &Part| arguments.only.is_empty() || arguments.only.contains(part);
     let mut failed = Vec::new();
-    for part in Part::ALL.into_iter().filter(asked) {
+    for part in Part::ALL.into_iter().filter(is_selected) {
         let title = part.title();
         eprintln!("{title}:");
         let run = Run {
@@ -249,7 +249,7 @@ async fn bench(arguments: Arguments) -> Result<()> {
                 }
                 report.sections.push(section);
             }
-            // The others are measured all the same: a run takes minutes.
+            // Continue with the other parts, because a run takes minutes.
             Err(error) => {
                 eprintln!("  not measured: {error:#}");
                 failed.push(title);
@@ -258,12 +258,12 @@ async fn bench(arguments: Arguments) -> Result<()> {
     }
     println!("{}", report.page());
     if let Some(path) = &arguments.json {
-        let text = serde_json::to_vec_pretty(&report).context("write the result down")?;
+        let text = serde_json::to_vec_pretty(&report).context("serialize the report")?;
         std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     }
     ensure!(failed.is_empty(), "not measured: {}", failed.join(", "));
     if arguments.write {
-        ensure!(!arguments.quick, "a quick run measures nothing that belongs into {PAGE}");
+        ensure!(!arguments.quick, "the results of --quick cannot be written to {PAGE}");
         report.write(std::path::Path::new(PAGE))?;
         eprintln!("written to {PAGE}");
     }

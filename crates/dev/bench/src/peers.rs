@@ -1,4 +1,4 @@
-//! The same service behind the same kind of balancer, rolled in turns by us and by what people would use instead.
+//! Compares rollouts by Deployinator, a shell script and Ansible, with the same service and kind of balancer.
 
 mod tool;
 
@@ -16,15 +16,15 @@ use tokio::time::{Instant, sleep};
 use self::tool::{Peer, Tool};
 use crate::{
     Run,
-    overhead::account::Account,
+    overhead::breakdown::Breakdown,
     report::{Figure, Section, Table},
-    stage::{Rolled, Service},
+    fixture::{CompletedRollout, Service},
     stats::median,
 };
 
-/// What the service takes by itself.
+/// The service's startup and shutdown delays.
 const SERVICE: Service = Service { start: Duration::from_millis(500), stop: Duration::from_millis(200) };
-/// The scripts have the same.
+/// Must match the soak time in the scripts.
 const SOAK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
@@ -45,7 +45,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         for (peer, ratios, failed) in &mut peers {
             eprintln!("  {:?}: a good release", peer.tool);
             let load = load(peer);
-            ratios.push(good(peer, &format!("r{round}")).await?);
+            ratios.push(measure_rollout(peer, &format!("r{round}")).await?);
             *failed += load.stop().await.failed;
         }
     }
@@ -65,60 +65,60 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         });
         eprintln!("  {tool:?}: a bad release, then killed");
         let load = load(&peer);
-        let back = bad(&peer).await?;
-        let out = killed(&mut peer).await?;
+        let rollback = measure_rollback(&peer).await?;
+        let out = measure_kill(&mut peer).await?;
         let failed = failed + load.stop().await.failed;
         table.row([
             format!("{tool:?}"),
-            format!("{:.1} s", back.as_secs_f64()),
+            format!("{:.1} s", rollback.as_secs_f64()),
             out.to_string(),
             failed.to_string(),
         ]);
     }
     section.tables.push(table);
-    section.notes.push("Of Deployinator, the command line and the changing host's agent are killed, and the agent is started again as by systemd. Nobody runs the other tools again.".into());
+    section.notes.push("Of Deployinator, the command line and the changing host's agent are killed, and the agent is started again as by systemd. The other tools are not run again.".into());
     Ok(section)
 }
 
-/// Two requests of a second in flight for each host.
+/// Keeps two one-second requests in flight per host.
 fn load(peer: &Peer) -> Load {
     Load::start(LoadOptions {
         short_workers: 0,
-        long_workers: 2 * peer.stage.fleet.agents.len(),
+        long_workers: 2 * peer.fixture.fleet.agents.len(),
         upload_workers: 1,
         long_ms: 1000..=1000,
-        ..LoadOptions::new(peer.stage.balancer.data_address())
+        ..LoadOptions::new(peer.fixture.balancer.data_address())
     })
 }
 
-/// Wall time by ideal.
-async fn good(peer: &Peer, name: &str) -> Result<f64> {
-    let release = peer.stage.release(name, SERVICE)?;
+/// Rolls out a good release, and returns the ratio of wall time to ideal time.
+async fn measure_rollout(peer: &Peer, name: &str) -> Result<f64> {
+    let release = peer.fixture.release(name, SERVICE)?;
     let pushed = SystemTime::now();
-    let ran = peer.command(&release).output().await?;
-    let rolled = Rolled { pushed, ended: SystemTime::now(), id: 0 };
-    ensure!(ran.status.success(), "{:?} failed: {ran:?}", peer.tool);
-    Ok(Account::of(&rolled, &peer.stage.timeline()?, &peer.stage.standings(), 1, SOAK)?.ratio())
+    let output = peer.command(&release).output().await?;
+    let rolled = CompletedRollout { pushed, ended: SystemTime::now(), id: 0 };
+    ensure!(output.status.success(), "{:?} failed: {output:?}", peer.tool);
+    Ok(Breakdown::of(&rolled, &peer.fixture.timeline()?, &peer.fixture.target_changes(), 1, SOAK)?.ratio())
 }
 
-/// How long the tool takes to notice, and to bring the old release back.
-async fn bad(peer: &Peer) -> Result<Duration> {
-    let release = peer.stage.write(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") })?;
+/// The time that the tool takes to detect a bad release and roll it back.
+async fn measure_rollback(peer: &Peer) -> Result<Duration> {
+    let release = peer.fixture.write(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") })?;
     let began = Instant::now();
-    let ran = peer.command(&release).output().await?;
-    ensure!(!ran.status.success() && peer.out() == 0, "{:?} did not take it back: {ran:?}", peer.tool);
+    let output = peer.command(&release).output().await?;
+    ensure!(!output.status.success() && peer.out() == 0, "{:?} did not roll back: {output:?}", peer.tool);
     Ok(began.elapsed())
 }
 
-/// Kills the tool while a host stops its old release. Returns how many hosts stay out if nobody comes.
-async fn killed(peer: &mut Peer) -> Result<usize> {
-    let release = peer.stage.release("killed", SERVICE)?;
+/// Kills the tool while a host stops its old release. Returns how many hosts then stay out of service.
+async fn measure_kill(peer: &mut Peer) -> Result<usize> {
+    let release = peer.fixture.release("killed", SERVICE)?;
     let began = SystemTime::now();
     let mut tool = peer.command(&release).spawn()?;
     let host = loop {
-        let mut marks = peer.stage.timeline()?.into_iter();
-        if let Some(told) = marks.find(|mark| began <= mark.at && mark.moment == Moment::Told) {
-            break told.host;
+        let mut marks = peer.fixture.timeline()?.into_iter();
+        if let Some(stop) = marks.find(|mark| mark.at >= began && mark.moment == Moment::Signalled) {
+            break stop.host;
         }
         ensure!(tool.try_wait()?.is_none(), "{:?} ended before it stopped anything", peer.tool);
         sleep(Duration::from_millis(10)).await;
@@ -128,12 +128,12 @@ async fn killed(peer: &mut Peer) -> Result<usize> {
     kill_process_group(group, Signal::KILL)?;
     tool.wait().await?;
     if peer.tool == Tool::Deployinator {
-        // Its agents do the work, so that host's dies too. systemd would start it again.
-        let fleet = &mut peer.stage.fleet;
+        // Agents do the work, so kill this host's agent too. Then restart it, as systemd would.
+        let fleet = &mut peer.fixture.fleet;
         let number = fleet.number(&host).context("the host that changes")?;
         fleet.kill(number)?;
         sleep(Duration::from_secs(1)).await;
         fleet.start(number)?;
     }
-    Ok(peer.out_after(peer.patience).await)
+    Ok(peer.out_after(peer.recovery_timeout).await)
 }

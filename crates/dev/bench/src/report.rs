@@ -1,4 +1,4 @@
-//! What was measured, as data; and the page that is made of it.
+//! Benchmark results, and their rendering as Markdown.
 
 use std::{fmt::Write as _, fs, path::Path, process::Command};
 
@@ -6,18 +6,18 @@ use serde::Serialize;
 
 use crate::Part;
 
-/// One number with what was hoped for.
+/// One result, with an optional target.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Figure {
-    /// What was measured.
+    /// The label.
     pub(crate) what: String,
-    /// The result, for people.
+    /// The formatted result.
     pub(crate) value: String,
-    /// What was hoped for, for people; none where nothing is compared.
+    /// The formatted target.
     pub(crate) target: Option<String>,
-    /// Whether it was met.
+    /// Whether the target was met.
     pub(crate) met: Option<bool>,
-    /// The result, for programs.
+    /// The numeric result.
     pub(crate) number: f64,
     /// The unit of the number.
     pub(crate) unit: &'static str,
@@ -32,15 +32,17 @@ impl Figure {
         Self { what, value, target: None, met: None, number: 0.0, unit: "", samples }
     }
 
-    /// The same result as a number.
+    /// Sets the numeric result.
     pub(crate) fn number(mut self, number: f64, unit: &'static str) -> Self {
-        (self.number, self.unit) = (number, unit);
+        self.number = number;
+        self.unit = unit;
         self
     }
 
-    /// What was hoped for, and whether it came true.
+    /// Sets the target, and whether it was met.
     pub(crate) fn target(mut self, target: impl Into<String>, met: bool) -> Self {
-        (self.target, self.met) = (Some(target.into()), Some(met));
+        self.target = Some(target.into());
+        self.met = Some(met);
         self
     }
 }
@@ -64,21 +66,20 @@ impl Table {
     }
 }
 
-/// All that one part measured.
+/// The results of one benchmark.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Section {
     pub(crate) part: Part,
     pub(crate) figures: Vec<Figure>,
     pub(crate) tables: Vec<Table>,
-    /// What the reader must know besides.
     pub(crate) notes: Vec<String>,
-    /// Processes that wanted to run, averaged over the minute before it began and before it ended.
+    /// The one-minute load average at the start and at the end.
     pub(crate) load: [f64; 2],
     /// How long it took, in seconds.
     pub(crate) took_s: f64,
 }
 
-/// What it was measured on.
+/// The machine that ran the benchmarks.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     pub(crate) cpu: String,
@@ -132,13 +133,13 @@ fn file_system(dir: &Path) -> Option<String> {
     Some(format!("{kind} on {device}"))
 }
 
-/// Processes that wanted to run, averaged over the last minute.
+/// The one-minute load average.
 pub(crate) fn load() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or_default()
 }
 
-/// The commit that is checked out, where git knows one.
+/// The package version, with the Git commit if available.
 pub(crate) fn version() -> String {
     let described = Command::new("git").args(["describe", "--always", "--dirty"]).output();
     let described = described.ok().filter(|output| output.status.success());
@@ -150,7 +151,7 @@ pub(crate) fn version() -> String {
 }
 
 impl Report {
-    /// As a page for people.
+    /// Renders the report for the terminal.
     pub(crate) fn page(&self) -> String {
         self.head() + &self.sections.iter().map(|section| self.section(section)).collect::<String>()
     }
@@ -180,7 +181,7 @@ impl Report {
         format!("{}\nMeasured with version {}.\n", section.for_the_page().markdown(), self.version)
     }
 
-    /// Replaces what was measured before in the page at `path`. What this run did not measure stays.
+    /// Updates the results in the page at `path`. Sections that this run did not measure are kept.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
         use anyhow::Context as _;
         let before = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
@@ -193,39 +194,39 @@ impl Report {
     fn written(&self, page: &str) -> Option<String> {
         let sections = Part::ALL.into_iter().filter_map(|part| {
             let fresh = self.sections.iter().find(|section| section.part == part);
-            fresh.map(|section| self.published(section)).or_else(|| kept(page, part))
+            fresh.map(|section| self.published(section)).or_else(|| existing_section(page, part))
         });
-        replaced(page, &(self.head() + &sections.collect::<String>()))
+        replace_results(page, &(self.head() + &sections.collect::<String>()))
     }
 }
 
 /// The section of this part in the page.
-fn kept(page: &str, part: Part) -> Option<String> {
+fn existing_section(page: &str, part: Part) -> Option<String> {
     let measured = page.split_once(BEGIN)?.1.split_once(END)?.0;
-    let of_part =
+    let has_title =
         |section: &&str| section.strip_prefix(part.title()).is_some_and(|rest| rest.starts_with('\n'));
-    let section = measured.split("\n### ").skip(1).find(of_part)?;
+    let section = measured.split("\n### ").skip(1).find(has_title)?;
     Some(format!("\n### {}\n", section.trim_end()))
 }
 
-/// Before what was measured, in the page.
+/// The markers around the generated part of the page.
 const BEGIN: &str = "<!-- measured: begin -->";
-/// After it.
 const END: &str = "<!-- measured: end -->";
 
-fn replaced(page: &str, measured: &str) -> Option<String> {
+fn replace_results(page: &str, measured: &str) -> Option<String> {
     let (head, rest) = page.split_once(BEGIN)?;
     let (_, tail) = rest.split_once(END)?;
     Some(format!("{head}{BEGIN}\n\n{}\n\n{END}{tail}", measured.trim_end()))
 }
 
 impl Section {
-    /// Drops the targets, and what only helps to find where the time goes. The terminal and `--json` have both.
+    /// Drops the targets and the diagnostic tables. The terminal and `--json` have both.
     fn for_the_page(&self) -> Self {
         let mut section = self.clone();
         section.figures.iter_mut().for_each(|figure| figure.target = None);
         if matches!(self.part, Part::Overhead | Part::Leader | Part::Archive) {
-            (section.tables, section.notes) = Default::default();
+            section.tables.clear();
+            section.notes.clear();
         }
         section
     }
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_was_not_measured_stays() {
+    fn write_keeps_sections_that_were_not_measured() {
         let page = format!("before\n{BEGIN}\nnothing yet\n{END}\nafter\n");
         let page = report(Part::Push, "push one").written(&page).unwrap();
         let page = report(Part::Overhead, "overhead one").written(&page).unwrap();
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_has_no_tables_of_where_the_time_goes_and_the_terminal_has() {
+    fn only_the_terminal_shows_diagnostic_tables() {
         let page = format!("{BEGIN}\n{END}\n");
         for (part, stays) in [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)] {
             let mut report = report(part, "one figure");
@@ -302,11 +303,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_measured_is_replaced() {
+    fn write_replaces_only_the_text_between_markers() {
         let page = format!("before\n{BEGIN}\nold\n{END}\nafter\n");
         let expected = format!("before\n{BEGIN}\n\nnew\n\n{END}\nafter\n");
-        assert_eq!(replaced(&page, "new\n"), Some(expected.clone()));
-        assert_eq!(replaced(&expected, "new\n"), Some(expected));
-        assert_eq!(replaced("no place for it", "new"), None);
+        assert_eq!(replace_results(&page, "new\n"), Some(expected.clone()));
+        assert_eq!(replace_results(&expected, "new\n"), Some(expected));
+        assert_eq!(replace_results("no place for it", "new"), None);
     }
 }

@@ -1,9 +1,9 @@
-//! The memory and processor time of a check responder, beside those of a keeper on the same host.
+//! The memory and processor time of a check responder, compared with those of a keeper on the same host.
 
 use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result};
-use demo::fleet::Shape;
+use demo::fleet::FleetOptions;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -12,9 +12,9 @@ use tokio::{
 
 use crate::{
     Run,
-    idle::{self, Taken},
+    idle::{self, Usage},
     report::{Figure, Section, Table},
-    stage::{Service, Stage, policy},
+    fixture::{Service, Fixture, policy},
 };
 
 const CHECK_PORT: u16 = 8079;
@@ -26,20 +26,20 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         "probe = {{ kind = 'http', path = '/healthz' }}
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '{INTERVAL:?}', fall = 5, rise = 2 }}\n"
     );
-    let stage =
-        Stage::formed(&run.dir, Shape { hosts: 1, unprobed: true, service, ..Shape::default() }).await?;
+    let fixture =
+        Fixture::formed(&run.dir, FleetOptions { hosts: 1, unprobed: true, service, ..FleetOptions::default() }).await?;
     let _checks =
-        JoinSet::from_iter([check(SocketAddr::new(stage.fleet.agents[0].address.ip(), CHECK_PORT))]);
+        JoinSet::from_iter([check(SocketAddr::new(fixture.fleet.agents[0].address.ip(), CHECK_PORT))]);
     for name in ["a", "b"] {
-        stage.roll(0, &stage.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
+        fixture.roll(0, &fixture.release(name, Service::default())?, &policy(1, Duration::ZERO)).await?;
     }
-    let pid = |mode| idle::helpers(&stage, mode).pop_first().with_context(|| format!("no {mode} runs"));
+    let pid = |mode| idle::helpers(&fixture, mode).pop_first().with_context(|| format!("no {mode} runs"));
     let responder = pid("responder")?;
     let keeper = pid("keeper")?;
     let seconds = run.size(1, 20) as u64;
-    let taken = idle::watch(&[responder, keeper], Duration::from_secs(seconds)).await?;
-    let responder = taken[&responder];
-    let keeper = taken[&keeper];
+    let usage = idle::watch(&[responder, keeper], Duration::from_secs(seconds)).await?;
+    let responder = usage[&responder];
+    let keeper = usage[&keeper];
 
     let mut section = run.section();
     let ratio = responder.rss_mb / keeper.rss_mb;
@@ -49,7 +49,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     );
     let mut table =
         Table::new("Both processes", ["process", "resident", "of that its own memory", "of a core"]);
-    for (name, Taken { rss_mb, anonymous_mb, cpu }) in
+    for (name, Usage { rss_mb, anonymous_mb, cpu }) in
         [("check responder", responder), ("supervisor", keeper)]
     {
         table.row([

@@ -1,8 +1,8 @@
-//! Samples, and what is said of them.
+//! Percentiles and formatting of measured durations.
 
 use std::time::Duration;
 
-/// Samples of one time.
+/// Repeated measurements of one duration.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Samples(Vec<Duration>);
 
@@ -19,11 +19,11 @@ impl Samples {
         self.0.len()
     }
 
-    /// The smallest sample that so many hundredths of all do not exceed; zero of none.
-    fn percentile(&self, hundredths: usize) -> Duration {
+    /// The nearest-rank percentile, or zero without samples.
+    fn percentile(&self, percent: usize) -> Duration {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
-        let rank = (sorted.len() * hundredths).div_ceil(100).max(1);
+        let rank = (sorted.len() * percent).div_ceil(100).max(1);
         sorted.get(rank - 1).copied().unwrap_or_default()
     }
 
@@ -50,14 +50,14 @@ impl FromIterator<Duration> for Samples {
     }
 }
 
-/// The middle one of some numbers; of two in the middle the lower. Zero of none.
+/// The lower median, or zero without numbers.
 pub(crate) fn median(numbers: impl IntoIterator<Item = f64>) -> f64 {
     let mut sorted: Vec<f64> = numbers.into_iter().collect();
     sorted.sort_unstable_by(f64::total_cmp);
     sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
-/// Milliseconds, as many digits as matter.
+/// Formats a duration with a precision that suits its size.
 pub(crate) fn ms(duration: Duration) -> String {
     let ms = duration.as_secs_f64() * 1000.0;
     match ms {
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_samples_that_were_taken() {
+    fn percentiles_use_the_nearest_rank() {
         let samples: Samples = (1..=100).rev().map(Duration::from_millis).collect();
         assert_eq!(samples.p50(), Duration::from_millis(50));
         assert_eq!(samples.p99(), Duration::from_millis(99));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_is_the_middle() {
+    fn median_picks_the_lower_middle_value() {
         assert!((median([3.0, 1.0, 2.0]) - 2.0).abs() < f64::EPSILON);
         assert!((median([4.0, 1.0]) - 1.0).abs() < f64::EPSILON);
     }

@@ -1,33 +1,33 @@
-//! What TLS adds to a rollout: the same rollouts on two fleets, one with it and one without, in turns.
+//! Measures the overhead of TLS, by alternating rollouts on a fleet with it and one without.
 
 use std::time::Duration;
 
 use anyhow::Result;
-use demo::fleet::Shape;
+use demo::fleet::FleetOptions;
 
 use crate::{
     Run,
     report::{Figure, Section},
-    stage::{Service, Stage, policy},
+    fixture::{Service, Fixture, policy},
     stats::median,
 };
 
-/// What the service takes by itself on each host.
+/// The service's startup and shutdown delays.
 const SERVICE: Service = Service { start: Duration::from_millis(150), stop: Duration::from_millis(50) };
-/// Most that TLS may add.
+/// The highest acceptable time ratio.
 const TARGET: f64 = 1.02;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let hosts = run.size(2, 10);
     let times = run.size(1, 9);
-    let shape = || Shape { hosts, ..Shape::default() };
-    let without = Stage::formed(&run.dir, shape()).await?;
-    let with = Stage::over_tls(&run.dir, shape()).await?;
+    let options = || FleetOptions { hosts, ..FleetOptions::default() };
+    let without = Fixture::formed(&run.dir, options()).await?;
+    let with = Fixture::over_tls(&run.dir, options()).await?;
     let mut ratios = Vec::new();
     for number in 0..=times {
         let plain = roll(&without, number).await?;
         let tls = roll(&with, number).await?;
-        // The first one only fills the hosts.
+        // Skip the initial deployment.
         if number > 0 {
             ratios.push(tls / plain);
         }
@@ -40,8 +40,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-async fn roll(stage: &Stage, number: usize) -> Result<f64> {
-    let release = stage.release(&format!("r{number}"), SERVICE)?;
-    let rolled = stage.roll(0, &release, &policy(1, Duration::ZERO)).await?;
+async fn roll(fixture: &Fixture, number: usize) -> Result<f64> {
+    let release = fixture.release(&format!("r{number}"), SERVICE)?;
+    let rolled = fixture.roll(0, &release, &policy(1, Duration::ZERO)).await?;
     Ok(rolled.took().as_secs_f64())
 }

@@ -1,6 +1,6 @@
-//! What agents say to each other: every connection between them passes a meter of ours, which counts bytes and messages.
+//! Measures the traffic between agents, with a proxy that counts bytes and messages.
 //!
-//! Hosts advertise the meter's address, and listen on another one that only the meter and the caller know.
+//! Hosts advertise the proxy's address. Only the proxy and the client use their listen address.
 
 mod meter;
 
@@ -10,28 +10,28 @@ use std::{
 };
 
 use anyhow::Result;
-use demo::fleet::Shape;
+use demo::fleet::FleetOptions;
 use tokio::time::sleep;
 
 use self::meter::{Count, Meter};
 use crate::{
     Run,
     report::{Figure, Section, Table},
-    stage::{Service, Stage, policy},
+    fixture::{Service, Fixture, policy},
 };
 
-/// Rest before the fleet is looked at, so that what follows a rollout is over.
-const REST: Duration = Duration::from_secs(3);
-/// How much more a host of a three times larger fleet may take: everything beyond is more than O(hosts).
+/// Delay before sampling, so that work after a rollout has finished.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// The highest acceptable growth of per-host traffic when the fleet triples. More is worse than O(hosts).
 const TARGET: f64 = 1.25;
 
-/// What a fleet of so many hosts takes.
+/// The traffic at one fleet size.
 struct Measured {
     hosts: usize,
-    /// A host and second, at rest.
-    rest_bytes: f64,
-    rest_messages: f64,
-    /// A host and rollout, beyond what it takes at rest.
+    /// Per host and second, while idle.
+    idle_bytes: f64,
+    idle_messages: f64,
+    /// Per host and rollout, excluding idle traffic.
     rollout_bytes: f64,
     rollout_messages: f64,
 }
@@ -41,7 +41,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut all = Vec::new();
     for hosts in sizes {
         let measured = measure_fleet(run, &run.dir, *hosts).await?;
-        eprintln!("  {hosts} hosts: {:.0} bytes a host and rollout", measured.rollout_bytes);
+        eprintln!("  {hosts} hosts: {:.0} bytes per host and rollout", measured.rollout_bytes);
         all.push(measured);
     }
     let mut section = run.section();
@@ -50,13 +50,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ["hosts", "a host and rollout", "messages", "a host and second at rest", "messages"],
     );
     for measured in &all {
-        let Measured { hosts, rest_bytes, rest_messages, rollout_bytes, rollout_messages } = measured;
+        let Measured { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measured;
         table.row([
             hosts.to_string(),
             format!("{:.1} kB", rollout_bytes / 1e3),
             format!("{rollout_messages:.0}"),
-            format!("{:.2} kB", rest_bytes / 1e3),
-            format!("{rest_messages:.1}"),
+            format!("{:.2} kB", idle_bytes / 1e3),
+            format!("{idle_messages:.1}"),
         ]);
     }
     section.tables.push(table);
@@ -69,7 +69,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         for (what, ratio) in ratios {
             let what = format!("{what}, {} hosts by {} hosts", large.hosts, small.hosts);
             let figure = Figure::new(what, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
-            // From 3 to 5 voters the log is sent twice as often; only between fleets of 5 voters is growth the fleet's.
+            // Going from 3 to 5 voters doubles log replication, so only fleets with 5 voters are comparable.
             let comparable = small.hosts >= 5;
             section.figures.push(if comparable {
                 figure.target(format!("≤ {TARGET}"), ratio <= TARGET)
@@ -86,43 +86,43 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     Ok(section)
 }
 
-/// Rollouts that are added up.
+/// The number of rollouts to average over.
 const ROLLOUTS: usize = 4;
 
 async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> {
-    let mut stage = Stage::proxied(dir, Shape { hosts, ..Shape::default() }).await?;
+    let mut fixture = Fixture::proxied(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     let meter = Meter::default();
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         meter.watch(agent.advertised, agent.address).await?;
     }
-    stage.form().await?;
+    fixture.form().await?;
     let policy = policy(1, Duration::ZERO);
-    let releases = [stage.release("a", Service::default())?, stage.release("b", Service::default())?];
+    let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
-        stage.roll(0, release, &policy).await?;
+        fixture.roll(0, release, &policy).await?;
     }
     let (rest, interval) = if run.quick { (0, 500) } else { (1, 10_000) };
-    sleep(REST * rest).await;
+    sleep(SETTLE_TIME * rest).await;
     let before = meter.count();
     let began = Instant::now();
     sleep(Duration::from_millis(interval)).await;
-    let at_rest = meter.count().since(before).by(began.elapsed().as_secs_f64());
+    let at_rest = meter.count().since(before).divided_by(began.elapsed().as_secs_f64());
     let before = meter.count();
     let began = Instant::now();
     for number in 0..ROLLOUTS {
-        stage.roll(0, &releases[number % 2], &policy).await?;
+        fixture.roll(0, &releases[number % 2], &policy).await?;
     }
     let rolled = meter.count().since(before);
     let seconds = began.elapsed().as_secs_f64();
     let hosts_f = f64::from(u32::try_from(hosts)?);
     let rollouts = f64::from(u32::try_from(ROLLOUTS)?);
-    let beyond = |all: f64, rest: f64| (all - rest * seconds) / rollouts / hosts_f;
+    let per_rollout = |all: f64, rest: f64| (all - rest * seconds) / rollouts / hosts_f;
     let Count { bytes, messages } = rolled;
     Ok(Measured {
         hosts,
-        rest_bytes: at_rest.bytes / hosts_f,
-        rest_messages: at_rest.messages / hosts_f,
-        rollout_bytes: beyond(bytes, at_rest.bytes),
-        rollout_messages: beyond(messages, at_rest.messages),
+        idle_bytes: at_rest.bytes / hosts_f,
+        idle_messages: at_rest.messages / hosts_f,
+        rollout_bytes: per_rollout(bytes, at_rest.bytes),
+        rollout_messages: per_rollout(messages, at_rest.messages),
     })
 }

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::Value;
 
-/// Every part, with how many figures it has at least.
+/// Every part, with its minimum number of figures.
 const PARTS: [(&str, usize); 16] = [
     // Needs the Caddy of `cargo xtask bench`.
     ("deploy", 0),
@@ -19,7 +19,7 @@ const PARTS: [(&str, usize); 16] = [
     ("idle", 7),
     ("responder", 1),
     ("traffic", 1),
-    // Where there is something to compare with.
+    // Needs curl, zstd and tar.
     ("archive", 0),
     ("tls", 1),
     ("beside", 4),
@@ -34,7 +34,7 @@ const PARTS: [(&str, usize); 16] = [
 
 #[test]
 #[ignore = "stress test"]
-fn a_quick_run_measures_everything_and_cleans_up() {
+fn quick_run_measures_every_part_and_cleans_up() {
     demo::programs::Programs::find().expect("the programs to measure");
     let dir = tempfile::TempDir::new().unwrap();
     let result = dir.path().join("result.json");
@@ -43,15 +43,15 @@ fn a_quick_run_measures_everything_and_cleans_up() {
     let mut bench = Command::new(env!("CARGO_BIN_EXE_deployinator-bench"));
     bench.arg("--quick").arg("--json").arg(&result).arg("--dir").arg(&states);
     let output = bench.stdin(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}\n{said}", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}\n{stderr}", output.status);
 
     let report: Value = serde_json::from_slice(&fs::read(&result).unwrap()).unwrap();
     let sections = report["sections"].as_array().unwrap();
-    for (part, least) in PARTS {
+    for (part, minimum) in PARTS {
         let section = sections.iter().find(|section| section["part"] == part);
         let figures = section.unwrap_or_else(|| panic!("no part {part}"))["figures"].as_array().unwrap();
-        assert!(least <= figures.len(), "{part}: {figures:#?}");
+        assert!(figures.len() >= minimum, "{part}: {figures:#?}");
         for figure in figures {
             let measured = figure["number"].as_f64().is_some_and(f64::is_finite) && figure["unit"] != "";
             assert!(measured && figure["samples"] != 0, "{part}: {figure}");
@@ -65,7 +65,7 @@ fn a_quick_run_measures_everything_and_cleans_up() {
     assert_eq!(processes_of(&states), Vec::<String>::new(), "processes are left");
 }
 
-/// Every process that was told of `dir`, or works there.
+/// The processes with `dir` in their arguments or working directory.
 fn processes_of(dir: &Path) -> Vec<String> {
     let dir = dir.to_str().unwrap();
     let processes = fs::read_dir("/proc").unwrap().flatten();

@@ -45,7 +45,7 @@ pub const SERVICE: &str = "web";
 
 /// The configuration of a test fleet.
 #[derive(Debug, Clone, Default)]
-pub struct Shape {
+pub struct FleetOptions {
     pub hosts: usize,
     /// The hosts get the addresses after this one. The default is a random loopback address.
     pub base_address: Option<Ipv4Addr>,
@@ -72,7 +72,7 @@ pub struct Fleet {
     pub agents: Vec<Agent>,
     programs: Programs,
     dir: PathBuf,
-    shape: Shape,
+    options: FleetOptions,
     net: [u8; 2],
     _reservation: UnixDatagram,
     /// The port that every agent advertises.
@@ -93,31 +93,31 @@ fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
 
 impl Fleet {
     /// Writes the configuration files in `dir`, without starting agents. Random addresses keep concurrent fleets apart.
-    pub fn new(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
-        Self::with_advertised_port(AGENT_PORT, dir, shape, programs)
+    pub fn new(dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
+        Self::with_advertised_port(AGENT_PORT, dir, options, programs)
     }
 
     /// Like [`Self::new`], but the agents advertise [`PROXY_PORT`]. The caller must run the proxies.
-    pub fn proxied(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
-        Self::with_advertised_port(PROXY_PORT, dir, shape, programs)
+    pub fn proxied(dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
+        Self::with_advertised_port(PROXY_PORT, dir, options, programs)
     }
 
-    fn with_advertised_port(port: u16, dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
-        ensure!((1..=200).contains(&shape.hosts), "a fleet has 1 to 200 hosts, not {}", shape.hosts);
+    fn with_advertised_port(port: u16, dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
+        ensure!((1..=200).contains(&options.hosts), "a fleet has 1 to 200 hosts, not {}", options.hosts);
         let (net, _reservation) = reserve_net()?;
-        if !shape.plaintext {
+        if !options.plaintext {
             trust::person(trust::PERSON, &dir.join(trust::PERSON))?;
         }
         let mut fleet = Self {
             agents: Vec::new(),
             programs,
             dir: dir.to_owned(),
-            shape: shape.clone(),
+            options: options.clone(),
             net,
             _reservation,
             port,
         };
-        let all: Vec<usize> = (1..=shape.hosts).collect();
+        let all: Vec<usize> = (1..=options.hosts).collect();
         fleet.agents = all.iter().map(|number| fleet.configure(*number, &all)).collect::<Result<_>>()?;
         Ok(fleet)
     }
@@ -138,10 +138,10 @@ impl Fleet {
 
     /// Writes the configuration of host `number`, with `listed` as its inventory.
     fn configure(&self, number: usize, listed: &[usize]) -> Result<Agent> {
-        let expected = self.shape.hosts.min(listed.len());
+        let expected = self.options.hosts.min(listed.len());
         let [second, third] = self.net;
         let address = |number: usize| {
-            let first = self.shape.base_address.unwrap_or(Ipv4Addr::new(127, second, third, 10)).to_bits();
+            let first = self.options.base_address.unwrap_or(Ipv4Addr::new(127, second, third, 10)).to_bits();
             IpAddr::V4(Ipv4Addr::from_bits(first + u32::try_from(number).unwrap_or_default()))
         };
         let hosts: Vec<(String, SocketAddr)> = listed
@@ -154,26 +154,27 @@ impl Fleet {
         let config = self.dir.join(format!("{host}.toml"));
         let state = self.dir.join(format!("{host}.state"));
         let tls = self.dir.join(format!("{host}.tls"));
-        if !self.shape.plaintext {
+        if !self.options.plaintext {
             trust::host(&host, &tls)?;
         }
         fs::write(
             &config,
-            configuration::text(&state, &tls, &host, advertised, &hosts, expected, &self.shape),
+            configuration::text(&state, &tls, &host, advertised, &hosts, expected, &self.options),
         )
         .with_context(|| format!("write {}", config.display()))?;
         let log = self.dir.join(format!("{host}.log"));
         let address = SocketAddr::new(ip, AGENT_PORT);
-        let environment = self.shape.account.as_ref().map(|account| account.environment(address));
+        let environment = self.options.account.as_ref().map(|account| account.environment(address));
         let environment = environment.unwrap_or_default();
-        let (under, program) = Default::default();
-        Ok(Agent { host, address, advertised, under, program, environment, config, log, state, child: None })
+        let wrapper = Vec::new();
+        let program = None;
+        Ok(Agent { host, address, advertised, wrapper, program, environment, config, log, state, child: None })
     }
 
     /// The name of host `number`, which is an instance id with the fake AWS.
     fn name(&self, number: usize) -> String {
         let [second, third] = self.net;
-        match self.shape.account {
+        match self.options.account {
             Some(_) => format!("i-0{second:02x}{third:02x}{number:012x}"),
             None => format!("h{number}"),
         }
@@ -194,7 +195,7 @@ impl Fleet {
         let log =
             File::options().create(true).append(true).open(&agent.log).context("open the agent's log")?;
         let program = agent.program.as_ref().unwrap_or(&self.programs.agent);
-        let mut words = agent.under.iter().map(OsStr::new).chain([program.as_os_str()]);
+        let mut words = agent.wrapper.iter().map(OsStr::new).chain([program.as_os_str()]);
         let mut command = Command::new(words.next().context("a program to run")?);
         cloud::without_own_account(&mut command);
         // An AWS build must not reach a real metadata service.
@@ -318,12 +319,12 @@ impl Fleet {
             let status = self.status().await;
             match status {
                 Ok(status) if holds(&status) => return Ok(status),
-                Ok(status) if deadline < Instant::now() => {
+                Ok(status) if Instant::now() > deadline => {
                     bail!(missed_deadline(format!(
                         "waited {within:?} until {what}; the status is {status:#?}"
                     )))
                 }
-                Err(error) if deadline < Instant::now() => {
+                Err(error) if Instant::now() > deadline => {
                     bail!(missed_deadline(format!("waited {within:?} until {what}: {error:#}")))
                 }
                 Ok(_) | Err(_) => sleep(Duration::from_millis(50)).await,

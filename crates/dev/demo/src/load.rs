@@ -38,7 +38,7 @@ pub struct LoadOptions {
     /// The range from which the duration of each long request or upload is drawn.
     pub long_ms: RangeInclusive<u64>,
     /// Request timeout, in addition to the intended duration of a long request or upload.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Maximum age at which a connection is reused. `None` means unlimited.
     pub keep: Option<Duration>,
 }
@@ -54,7 +54,7 @@ impl LoadOptions {
             long_workers: 4,
             upload_workers: 2,
             long_ms: 300..=1500,
-            patience: Duration::from_secs(10),
+            timeout: Duration::from_secs(10),
             keep: None,
         }
     }
@@ -168,7 +168,7 @@ async fn work(options: Arc<LoadOptions>, kind: Kind, totals: Arc<Mutex<Totals>>,
             Kind::Long => RequestSpec::Get(format!("/slow?ms={ms}")),
             Kind::Upload => RequestSpec::Upload(takes),
         };
-        let ended = caller.call(&spec, options.patience + takes).await;
+        let ended = caller.call(&spec, options.timeout + takes).await;
         totals.lock().unwrap_or_else(PoisonError::into_inner).count(kind, ended);
         stop.run_until_cancelled(tokio::time::sleep(options.think)).await;
     }
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_reasons_are_kept_and_all_failures_are_counted() {
+    fn totals_limit_reasons_but_count_all_failures() {
         let mut totals = Totals::default();
         for round in 0..2 {
             for reason in 0..REASONS_LIMIT + 5 {

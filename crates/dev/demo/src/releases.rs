@@ -52,7 +52,8 @@ impl Recipe {
     }
 }
 
-/// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line to `runs`.
+/// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line
+/// to `runs`.
 pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Result<PathBuf> {
     let root = dir.join(&recipe.name);
     fs::create_dir_all(root.join("bin"))?;

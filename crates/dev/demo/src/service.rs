@@ -159,7 +159,7 @@ async fn serve(stream: TcpStream, state: Arc<State>, stop: CancellationToken) {
     }
     let service = service_fn(move |request| {
         let state = state.clone();
-        async move { Ok::<_, Infallible>(state.answer(request).await) }
+        async move { Ok::<_, Infallible>(state.handle(request).await) }
     });
     let mut connection =
         pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service));
@@ -174,9 +174,9 @@ async fn serve(stream: TcpStream, state: Arc<State>, stop: CancellationToken) {
 }
 
 impl State {
-    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
+    async fn handle(&self, request: Request<Incoming>) -> HttpResponse {
         let is_counted = !matches!(request.uri().path(), "/healthz" | "/metrics");
-        let mut answer = match (request.method(), request.uri().path()) {
+        let mut response = match (request.method(), request.uri().path()) {
             (&Method::GET | &Method::HEAD, "/healthz") if self.healthy => {
                 plain(StatusCode::OK, "healthy\n".into())
             }
@@ -195,28 +195,28 @@ impl State {
         };
         if is_counted {
             let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
-            *requests.entry(answer.status().as_u16()).or_default() += 1;
+            *requests.entry(response.status().as_u16()).or_default() += 1;
         }
         for (name, value) in [(RELEASE_HEADER, &self.release), (HOST_HEADER, &self.host)] {
             if let Ok(value) = HeaderValue::from_str(value) {
-                answer.headers_mut().insert(name, value);
+                response.headers_mut().insert(name, value);
             }
         }
-        answer
+        response
     }
 
     fn metrics(&self) -> HttpResponse {
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let lines =
             requests.iter().map(|(code, count)| format!("http_requests_total{{code=\"{code}\"}} {count}\n"));
-        let mut answer = plain(StatusCode::OK, lines.collect());
-        answer.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4"));
-        answer
+        let mut response = plain(StatusCode::OK, lines.collect());
+        response.headers_mut().insert("content-type", HeaderValue::from_static("text/plain; version=0.0.4"));
+        response
     }
 
     fn slow(&self, query: Option<&str>) -> HttpResponse {
-        let asked = query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ms="));
-        match asked.and_then(|ms| ms.parse().ok()).map(Duration::from_millis) {
+        let requested = query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ms="));
+        match requested.and_then(|ms| ms.parse().ok()).map(Duration::from_millis) {
             Some(time) if time <= SLOW_LIMIT => {
                 Response::new(SlowBody::new(time, self.line().into()).boxed_unsync())
             }
@@ -239,7 +239,7 @@ impl State {
 }
 
 fn plain(status: StatusCode, text: String) -> HttpResponse {
-    let mut answer = Response::new(Full::new(Bytes::from(text)).boxed_unsync());
-    *answer.status_mut() = status;
-    answer
+    let mut response = Response::new(Full::new(Bytes::from(text)).boxed_unsync());
+    *response.status_mut() = status;
+    response
 }

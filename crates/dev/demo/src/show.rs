@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     cloud::{self, Cloud},
-    fleet::{BESIDE_PORT, Fleet, Programs, SERVICE, Shape},
+    fleet::{BESIDE_PORT, Fleet, Programs, SERVICE, FleetOptions},
     load::{Load, LoadOptions, Totals},
     page::Page,
     releases::{self, Bad, Recipe},
@@ -39,7 +39,8 @@ use crate::{
 /// Exit code for a failure of the demo itself, regardless of the rollout's outcome.
 const EXIT_DEMO_FAILED: u8 = 70;
 
-/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed through the public API.
+/// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed through the
+/// public API.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo")]
 struct Arguments {
@@ -137,12 +138,12 @@ async fn show(arguments: Arguments) -> Result<u8> {
     let first = demo.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
     run_quietly(demo.push(&first).await).await.context("release 1")?;
-    say(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
+    announce(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
     if arguments.overlaps() {
         let mut restart = demo.cli().await;
         restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
         run_quietly(restart).await.context("restart")?;
-        say(&format!(
+        announce(&format!(
             "with beside = {BESIDE_PORT}, a restart confirmed that two instances of the service can run on one host"
         ));
     }
@@ -151,7 +152,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
     demo.front.reset_counters().await?;
     let load = Load::start(LoadOptions::new(demo.front.address()));
     let second = demo.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
-    say(&format!("sending load to http://{}; pushing release 2", demo.front.address()));
+    announce(&format!("sending load to http://{}; pushing release 2", demo.front.address()));
     println!();
     let killer = arguments.kill.map(|victim| {
         let has_killed = Arc::new(AtomicBool::new(false));
@@ -165,7 +166,7 @@ async fn show(arguments: Arguments) -> Result<u8> {
             killer.await.context("kill an agent")??;
         } else {
             killer.abort();
-            say("no agent was killed: the rollout ended before any host was changed");
+            announce("no agent was killed: the rollout ended before any host was changed");
         }
     }
     // Keep the load running briefly, to catch failures after the last host's change.
@@ -189,17 +190,17 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
     let me = std::env::current_exe().context("find this program")?;
     symlink(&me, &service).with_context(|| format!("create {}", service.display()))?;
     let programs = Programs::with_service(service)?;
-    let mut shape = Shape { hosts: arguments.hosts.into(), ..Shape::default() };
+    let mut options = FleetOptions { hosts: arguments.hosts.into(), ..FleetOptions::default() };
     if arguments.overlaps() {
-        shape.service = format!("beside = {BESIDE_PORT}\n");
+        options.service = format!("beside = {BESIDE_PORT}\n");
     }
     let front = if arguments.aws {
         let cloud = Cloud::start(&cloud::quick()).await?;
-        shape.account = Some(cloud.account());
+        options.account = Some(cloud.account());
         Front::Cloud(cloud)
     } else {
         let balancer = Server::start(Options::default()).await.context("start the balancer")?;
-        shape.balancer = Some(balancer.admin_url());
+        options.balancer = Some(balancer.admin_url());
         Front::Local(balancer)
     };
     let policy = format!(
@@ -207,7 +208,7 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         arguments.max_unavailable
     );
     std::fs::write(dir.path().join("policy.toml"), policy).context("write the policy")?;
-    let mut fleet = Fleet::new(dir.path(), &shape, programs.clone())?;
+    let mut fleet = Fleet::new(dir.path(), &options, programs.clone())?;
     let hosts = arguments.hosts;
     let addresses = listed(&fleet.addresses());
     if let Front::Cloud(cloud) = &front {
@@ -215,18 +216,18 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
             cloud.launch(agent).await?;
         }
         let (tag, value) = cloud::TAG;
-        say(&format!(
+        announce(&format!(
             "launched {hosts} instances with tag {tag}={value}; starting an agent on each: {addresses}"
         ));
     } else {
-        say(&format!("starting {hosts} agents, each on its own address: {addresses}"));
+        announce(&format!("starting {hosts} agents, each on its own address: {addresses}"));
     }
     let began = Instant::now();
     fleet.start_all()?;
     fleet.formed().await?;
     let status = fleet.status().await?;
     let leader = status.leader.unwrap_or_default();
-    say(&format!(
+    announce(&format!(
         "the agents formed cluster {} ({}); the leader is {leader}",
         status.cluster,
         seconds(began.elapsed())
@@ -242,7 +243,7 @@ async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {
     Ok(())
 }
 
-fn say(text: &str) {
+fn announce(text: &str) {
     let mark = if std::io::stdout().is_terminal() { "\x1b[1;36m▶\x1b[0m" } else { "▶" };
     println!("{mark} {text}");
     // Flush before child processes write to the same output.
@@ -276,9 +277,9 @@ impl Demo {
     /// Starts no browser, because the demo kills all its descendants when it ends.
     async fn serve_page(&self) -> Result<Page> {
         let page = Page::start(self.cli().await, &["--no-open"]).await?;
-        say(&format!("open the web page: {}services/{SERVICE}", page.url));
+        announce(&format!("open the web page: {}services/{SERVICE}", page.url));
         if std::io::stdin().is_terminal() {
-            say("press Enter to start the rollout");
+            announce("press Enter to start the rollout");
             let enter = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new()));
             enter.await?.context("wait for Enter")?;
         }
@@ -314,7 +315,7 @@ impl Demo {
         let rollout = pushed.map(|rollout| rollout.id).max().context("find the rollout in the history")?;
         let times = summary::times(address, SERVICE, rollout).await?;
         println!();
-        say("summary");
+        announce("summary");
         print!("{}", times.table());
         println!("  rollout time: {}", seconds(took));
         let Totals { requests, long_requests, uploads, .. } = totals;
@@ -335,7 +336,7 @@ impl Demo {
         let agents = self.fleet.lock().await.addresses().join(",");
         let cli = self.programs.cli.display();
         println!();
-        say("the fleet keeps running until Ctrl-C. Commands to try:");
+        announce("the fleet keeps running until Ctrl-C. Commands to try:");
         println!("  export DEPLOYINATOR_AGENTS={agents}");
         println!("  export DEPLOYINATOR_TLS={}", self.dir.path().join(trust::PERSON).display());
         println!("  {cli} status");

@@ -14,19 +14,19 @@ use std::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
     /// The process has started.
-    Began,
+    Started,
     /// The service is listening.
-    Listens,
+    Listening,
     /// The service has received a stop signal.
-    Told,
+    Signalled,
     /// Shutdown is complete, and the process is about to exit.
     Stopped,
 }
 
 const WORDS: [(Moment, &str); 4] = [
-    (Moment::Began, "began"),
-    (Moment::Listens, "listens"),
-    (Moment::Told, "told"),
+    (Moment::Started, "began"),
+    (Moment::Listening, "listens"),
+    (Moment::Signalled, "told"),
     (Moment::Stopped, "stopped"),
 ];
 
@@ -62,7 +62,7 @@ impl FromStr for Mark {
     type Err = io::Error;
 
     fn from_str(line: &str) -> io::Result<Self> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("{line:?} is no moment"));
+        let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"));
         let mut words = line.split(' ');
         let micros = words.next().and_then(|word| word.parse().ok()).ok_or_else(malformed)?;
         let host = words.next().ok_or_else(malformed)?.to_owned();
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_in_order_and_something_else_is_refused() {
+    fn read_keeps_order_and_rejects_invalid_lines() {
         let dir = tempfile::TempDir::new().unwrap();
         let file = dir.path().join("timeline");
         assert_eq!(Mark::read(&file).unwrap(), []);

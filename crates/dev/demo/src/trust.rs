@@ -62,10 +62,10 @@ pub async fn connect(address: SocketAddr) -> Result<Signing> {
 }
 
 /// Like [`connect`], but with the given credentials and without signing requests.
-pub async fn connect_as(who: Credentials, address: SocketAddr) -> Result<Channel> {
+pub async fn connect_as(credentials: Credentials, address: SocketAddr) -> Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT);
-    let connected = endpoint.connect_with_connector(Connector::new(who).or_plaintext(true)).await;
+    let connected = endpoint.connect_with_connector(Connector::new(credentials).or_plaintext(true)).await;
     connected.with_context(|| format!("connect to {address}"))
 }

@@ -1,4 +1,4 @@
-//! Which call goes wrong, and how.
+//! Selects the injected fault for each call.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use crate::{
     wire::{Fault, FaultKind},
 };
 
-/// The faults that are set. The first that is about a call is the one that it gets.
+/// The active faults. The first match applies to a call.
 #[derive(Debug, Default)]
-pub(crate) struct Faults(Vec<Set>);
+pub(crate) struct Faults(Vec<ActiveFault>);
 
 #[derive(Debug)]
-struct Set {
+struct ActiveFault {
     fault: Fault,
     until: Option<Now>,
 }
@@ -20,28 +20,28 @@ struct Set {
 impl Faults {
     pub(crate) fn add(&mut self, fault: Fault, now: Now) {
         let until = fault.for_ms.map(|ms| now + Duration::from_millis(ms));
-        self.0.push(Set { fault, until });
+        self.0.push(ActiveFault { fault, until });
     }
 
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// Those that are set, with what is left of the counted ones.
+    /// The active faults, with their remaining call counts.
     pub(crate) fn list(&mut self, now: Now) -> Vec<Fault> {
         self.expire(now);
-        self.0.iter().map(|set| set.fault.clone()).collect()
+        self.0.iter().map(|active| active.fault.clone()).collect()
     }
 
-    /// What happens to this call; one of a counted fault is used up by it.
+    /// Returns the fault for this call, and decrements its remaining count.
     pub(crate) fn take(&mut self, action: &str, caller: &str, now: Now) -> Option<FaultKind> {
         self.expire(now);
-        let hit = |set: &Set| {
-            matches(&set.fault.action, action)
-                && set.fault.caller.as_ref().is_none_or(|wanted| wanted == caller)
+        let hit = |active: &ActiveFault| {
+            matches(&active.fault.action, action)
+                && active.fault.caller.as_ref().is_none_or(|wanted| wanted == caller)
         };
-        // One that waits lets the call pass to those after it.
-        let mut hits = self.0.iter_mut().filter(|set| hit(set));
+        // A delayed fault passes the call on to later faults.
+        let mut hits = self.0.iter_mut().filter(|active| hit(active));
         let fault = loop {
             let fault = &mut hits.next()?.fault;
             if fault.after == 0 {
@@ -56,11 +56,11 @@ impl Faults {
     }
 
     fn expire(&mut self, now: Now) {
-        self.0.retain(|set| set.fault.calls != Some(0) && set.until.is_none_or(|until| now < until));
+        self.0.retain(|active| active.fault.calls != Some(0) && active.until.is_none_or(|until| now < until));
     }
 }
 
-/// Whether a pattern, which may end with `*`, is about an action.
+/// Whether a pattern, which may end with `*`, matches an action.
 pub(crate) fn matches(pattern: &str, action: &str) -> bool {
     pattern.strip_suffix('*').map_or(pattern == action, |prefix| action.starts_with(prefix))
 }
@@ -72,7 +72,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_fault_hits_only_its_calls_by_its_callers_as_often_and_as_long_as_it_says() {
+    fn fault_respects_action_caller_count_and_duration() {
         let mut faults = Faults::default();
         faults.add(Fault::of("ec2:*", FaultKind::Error).calls(2), SECOND);
         faults.add(Fault::of("sts:GetCallerIdentity", FaultKind::Html).by("i-1"), SECOND);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_can_wait_until_some_calls_went_well() {
+    fn delayed_fault_skips_the_first_calls() {
         let mut faults = Faults::default();
         faults.add(Fault::of("a:b", FaultKind::Error).after(2).calls(1), SECOND);
         let outcomes: Vec<_> = (0..4).map(|_| faults.take("a:b", "x", SECOND)).collect();

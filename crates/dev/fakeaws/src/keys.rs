@@ -1,30 +1,30 @@
-//! Access keys: whose they are, and until when they are good.
+//! Access keys, with their owners and expiry times.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     cloud::{Now, hex},
-    refusal::Refusal,
+    api_error::ApiError,
     wire::{AccessKey, Credentials},
 };
 
-/// The keys that were handed out, by the metadata service and by the control door.
+/// The keys issued by the metadata service and the control API.
 #[derive(Debug, Default)]
 pub(crate) struct Keys {
     mode: Credentials,
     known: BTreeMap<String, Key>,
-    /// How often a role was made again, by account and name.
-    remade: BTreeMap<(String, String), u32>,
-    numbers: u64,
+    /// How often each role was recreated, by account and name.
+    recreated: BTreeMap<(String, String), u32>,
+    counter: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Key {
     pub(crate) id: String,
-    /// Who calls with it, as calls are counted: an instance, or else the key itself.
+    /// The name in call counts: an instance id, or else the key id.
     pub(crate) caller: String,
     pub(crate) owner: Owner,
-    /// What AWS knows the user or the role by, whatever has its name later.
+    /// The unique id of the user or role. It is not reused with the name.
     principal: String,
     pub(crate) issued: Now,
     pub(crate) expires: Now,
@@ -35,35 +35,35 @@ pub(crate) struct Key {
 pub(crate) struct Owner {
     pub(crate) account: String,
     pub(crate) role: Option<String>,
-    /// Of the user or of the session. A session of an instance has the instance's id.
+    /// The user or session name. An instance's session is named after the instance id.
     pub(crate) name: String,
 }
 
 impl Owner {
-    /// Refuses what AWS would not have made.
-    pub(crate) fn check(&self) -> Result<(), Refusal> {
+    /// Rejects names and account ids that are invalid on AWS.
+    pub(crate) fn check(&self) -> Result<(), ApiError> {
         let is_name = |name: &String| {
             let mut letters = name.chars();
             (2..=64).contains(&name.len())
                 && letters.all(|letter| letter.is_ascii_alphanumeric() || "_+=,.@-".contains(letter))
         };
         if !is_name(&self.name) || !self.role.as_ref().is_none_or(is_name) {
-            return Err(Refusal::validation("a name has 2 to 64 letters, digits and _+=,.@-"));
+            return Err(ApiError::validation("a name has 2 to 64 letters, digits and _+=,.@-"));
         }
         if self.account.len() != 12 || !self.account.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(Refusal::validation("the number of an account has 12 digits"));
+            return Err(ApiError::validation("the number of an account has 12 digits"));
         }
         Ok(())
     }
 }
 
 impl Key {
-    /// What requests are signed with. It opens nothing but this stand-in.
+    /// The signing secret, which is valid only for this fake.
     pub(crate) fn secret(&self) -> String {
         format!("not-a-secret-{}", hex(self.id.as_bytes(), 10))
     }
 
-    /// What goes with each request of a session.
+    /// The session token.
     pub(crate) fn token(&self) -> Option<String> {
         self.owner.role.as_ref().map(|_| format!("session-of-{}", self.id))
     }
@@ -87,7 +87,7 @@ impl Key {
 }
 
 impl Keys {
-    /// What is handed out from now on. Keys of sessions that are out expire, unless good ones are.
+    /// Sets the kind of credentials to issue. Any mode but `Valid` also expires existing session keys.
     pub(crate) fn set(&mut self, mode: Credentials, now: Now) {
         self.mode = mode;
         if mode != Credentials::Valid {
@@ -97,7 +97,7 @@ impl Keys {
         }
     }
 
-    /// The keys of an instance, new ones when the last have lived half of their time; none when none are handed out.
+    /// An instance's key, renewed after half its lifetime. Returns `None` in the mode `Missing`.
     pub(crate) fn issue(&mut self, owner: &Owner, lifetime: Duration, now: Now) -> Option<Key> {
         if self.mode == Credentials::Missing {
             return None;
@@ -115,16 +115,16 @@ impl Keys {
         Some(self.add(owner.clone(), Some(owner.name.clone()), now, now + lifetime))
     }
 
-    /// A new key, of whomever. That of a user does not expire.
+    /// Creates a key. User keys do not expire.
     pub(crate) fn make(&mut self, owner: Owner, lifetime: Duration, now: Now) -> Key {
         let expires = if owner.role.is_some() { now + lifetime } else { Now::MAX };
         self.add(owner, None, now, expires)
     }
 
     fn add(&mut self, owner: Owner, caller: Option<String>, issued: Now, expires: Now) -> Key {
-        self.numbers += 1;
+        self.counter += 1;
         let kind = if owner.role.is_some() { "ASIA" } else { "AKIA" };
-        let id = format!("{kind}{}", digits(&format!("{} {}", owner.name, self.numbers), 16));
+        let id = format!("{kind}{}", digits(&format!("{} {}", owner.name, self.counter), 16));
         let caller = caller.unwrap_or_else(|| id.clone());
         let principal = self.principal(&owner);
         let key = Key { id, caller, owner, principal, issued, expires };
@@ -132,31 +132,30 @@ impl Keys {
         key
     }
 
-    /// The key with this id, if it was handed out.
     pub(crate) fn get(&self, id: &str) -> Option<&Key> {
         self.known.get(id)
     }
 
-    /// Deletes a role, and makes another one with its name.
+    /// Deletes and recreates a role.
     pub(crate) fn remake(&mut self, account: &str, role: &str) {
-        *self.remade.entry((account.to_owned(), role.to_owned())).or_default() += 1;
+        *self.recreated.entry((account.to_owned(), role.to_owned())).or_default() += 1;
     }
 
-    /// Whether the role that a key is of is another one by now.
+    /// Whether the key's role has been recreated since the key was issued.
     pub(crate) fn is_gone(&self, key: &Key) -> bool {
         key.principal != self.principal(&key.owner)
     }
 
     fn principal(&self, Owner { account, role, name }: &Owner) -> String {
         let Some(role) = role else { return format!("AIDA{}", digits(&format!("{account} {name}"), 17)) };
-        let times = self.remade.get(&(account.clone(), role.clone())).copied().unwrap_or_default();
+        let times = self.recreated.get(&(account.clone(), role.clone())).copied().unwrap_or_default();
         format!("AROA{}", digits(&format!("{account} {role} {times}"), 17))
     }
 }
 
-/// The part of an id that tells it from others.
-fn digits(of: &str, count: usize) -> String {
-    hex(of.as_bytes(), count.div_ceil(2))[..count].to_uppercase()
+/// The unique suffix of an id.
+fn digits(seed: &str, count: usize) -> String {
+    hex(seed.as_bytes(), count.div_ceil(2))[..count].to_uppercase()
 }
 
 #[cfg(test)]
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_renewed_in_time_and_expire_on_demand() {
+    fn keys_are_renewed_and_can_be_expired() {
         let mut keys = Keys::default();
         let first = keys.issue(&host("i-1"), 6 * HOUR, HOUR).unwrap();
         assert_eq!(keys.issue(&host("i-1"), 6 * HOUR, 3 * HOUR), Some(first.clone()));
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_gets_no_key_that_somebody_made_in_its_name() {
+    fn instance_does_not_reuse_a_manually_created_key() {
         let mut keys = Keys::default();
         let made = keys.make(host("i-1"), 6 * HOUR, HOUR);
         let own = keys.issue(&host("i-1"), 6 * HOUR, HOUR).unwrap();
@@ -199,14 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn names_and_accounts_are_such_as_aws_takes() {
-        let of = |account: &str, role: &str, name: &str| {
+    fn owner_check_rejects_invalid_names_and_accounts() {
+        let is_valid = |account: &str, role: &str, name: &str| {
             let account = account.to_owned();
             let name = name.to_owned();
             Owner { account, role: Some(role.to_owned()), name }.check().is_ok()
         };
-        assert!(of("123456789012", "host", "i-0123456789abcdef0"));
-        assert!(of("123456789012", "host", "a.b@c+d=e,f_g-h"));
+        assert!(is_valid("123456789012", "host", "i-0123456789abcdef0"));
+        assert!(is_valid("123456789012", "host", "a.b@c+d=e,f_g-h"));
         for (account, role, name) in [
             ("12345678901", "host", "i-1"),
             ("12345678901x", "host", "i-1"),
@@ -215,7 +214,7 @@ mod tests {
             ("123456789012", "host", "i/1"),
             ("123456789012", "host", "i 1"),
         ] {
-            assert!(!of(account, role, name), "{account} {role} {name}");
+            assert!(!is_valid(account, role, name), "{account} {role} {name}");
         }
     }
 }

@@ -1,50 +1,53 @@
-//! A stand-in for the parts of AWS that are used here, for tests and the demo: one state behind three doors.
+//! A fake of the AWS services that Deployinator uses, for tests and the demo. Three interfaces share one state:
 //!
-//! - **The APIs** as the SDKs speak them, over plain HTTP: EC2 (`DescribeInstances`), ELBv2 (load balancers, listeners,
+//! - **The AWS APIs**, over plain HTTP: EC2 (`DescribeInstances`), ELBv2 (load balancers, listeners,
 //!   target groups and their targets), Auto Scaling (lifecycle hooks), S3 (`GetObject`, `HeadObject`, `PutObject`), STS
-//!   (`GetCallerIdentity`), CloudWatch (`DescribeAlarms`), and the metadata service of instances (IMDSv2).
-//! - **The data plane**: each listener of a load balancer forwards HTTP/1.1 to healthy targets, as an ALB does, with
-//!   health checks of its own, and counts what becomes of every request. One of an NLB carries connections.
-//! - **The control door**: makes instances, groups and load balancers, and makes things go wrong ([`Control`]; what it
-//!   speaks over HTTP is listed in `control/mod.rs`).
+//!   (`GetCallerIdentity`), CloudWatch (`DescribeAlarms`), Parameter Store, Secrets Manager, and the instance
+//!   metadata service (IMDSv2).
+//! - **The data plane**: an ALB listener forwards HTTP/1.1 to targets that pass their health checks, and counts the
+//!   outcome of every request. An NLB listener forwards connections.
+//! - **The control API** creates instances, groups and load balancers, and injects faults. See [`Control`], and
+//!   `control/mod.rs` for the routes.
 //!
-//! Promise: a target goes through the states that AWS documents, by the clock: `initial` until it passed a check, `draining`
-//! for the whole deregistration delay that held when it was deregistered, then gone; keyed by id *and* port. No request is
-//! sent twice, and no failure is hidden. Nothing is listened on or called but the addresses that it is told.
+//! Guarantees:
 //!
-//! Promise: STS believes signatures only, so that whoever verifies others by `GetCallerIdentity` can be tested with it.
+//! - Targets are keyed by id *and* port, and go through the documented states in real time: `initial` until a check
+//!   passes, `draining` for the whole delay that was configured at deregistration, then removed.
+//! - No request is sent twice, and no failure is hidden.
+//! - The server listens on and connects to configured addresses only.
+//! - STS always verifies signatures, so authentication by `GetCallerIdentity` can be tested against it.
 //!
-//! Absent on purpose: TLS, signatures elsewhere than in STS and S3 (who calls is told by the access key), connection reuse to
-//! targets, and writes through the APIs other than registrations, objects and terminations.
+//! Out of scope: TLS, signatures outside STS and S3 (the access key identifies the caller), connection reuse to
+//! targets, and API writes other than registrations, objects, lifecycle actions and terminations.
 //!
 //! # How AWS differs
 //!
-//! - AWS verifies each signature. Here STS does, and S3 where the key was handed out here.
-//! - Where more than one thing is wrong with a signature, AWS may name another one first.
-//! - Keys of another account can ask STS who they are, and nothing else: there is nothing else in that account.
-//! - S3 takes objects in chunks (`aws-chunked`). Here they are refused, as what is not implemented.
-//! - Permissions of AWS have resources and conditions. Here a permission is the name of an action.
+//! - AWS verifies every signature. Here STS does, and S3 does for keys that this server issued.
+//! - If a signature has several errors, AWS may report a different one first.
+//! - Keys of other accounts can only call STS, because those accounts have no resources.
+//! - S3 accepts `aws-chunked` uploads. Here they fail with `NotImplemented`.
+//! - AWS permissions have resources and conditions. Here a permission is an action name.
 //! - There is one region, one VPC, and one subnet in each zone.
 //! - An ALB keeps connections to targets, so a target that closes idle connections can cause errors there, and never
 //!   here.
 //! - Rules of a listener, stickiness, slow start and HTTP/2 are missing.
-//! - Targets of a terminated instance drain from the moment of its end. No document of AWS says so.
-//! - An Auto Scaling group launches no instance, registers no target, and waits for a hook for as long as heartbeats come.
+//! - Targets drain as soon as their instance is terminated. AWS does not document this.
+//! - An Auto Scaling group launches no instances and registers no targets. Heartbeats extend a hook indefinitely.
 //!
-//! `cargo xtask conformance` compares the APIs with moto, an independent stand-in. Nothing was compared with AWS
-//! itself. moto and ministack cannot take the place of this crate: with them a target is healthy at once and gone at
-//! once, so a rolling release passes whatever it does.
+//! `cargo xtask conformance` compares the APIs with moto, an independent mock. Nothing was compared with real AWS.
+//! moto and ministack cannot replace this crate: their targets become healthy and drain instantly, so even a broken
+//! rollout would pass.
 //!
-//! # From a test
+//! # Usage
 //!
-//! `tests/it/example.rs` makes an instance, a group and a load balancer, and shows what agents are given.
+//! `tests/it/example.rs` creates an instance, a group and a load balancer, and shows how to configure agents.
 //!
 //! As a process: `deployinator-fakeaws` prints `{"api": URL, "metadata": URL, "control": URL}` on one line.
 //!
-//! Credentials: an instance with a role gets them from its metadata, and a test gets those of users, and of whoever assumes a
-//! role, from [`Control::make_key`]. All but STS take any other access key too (set `AWS_ACCESS_KEY_ID` and
-//! `AWS_SECRET_ACCESS_KEY` to anything). A request that is not signed is refused, as is one that is
-//! signed for another region than [`Settings::region`].
+//! Credentials: an instance with a role gets them from its metadata. Tests get user and session keys from
+//! [`Control::make_key`]. All services except STS also accept arbitrary values of `AWS_ACCESS_KEY_ID` and
+//! `AWS_SECRET_ACCESS_KEY`. Unsigned requests are rejected, except by S3. So are requests signed for a region other
+//! than [`Settings::region`].
 //!
 //! Times: an instance is `pending` for 100 ms and cannot be registered before it is `running`; see [`Settings`].
 
@@ -57,14 +60,14 @@ mod metadata;
 mod plane;
 mod query;
 mod rates;
-mod refusal;
+mod api_error;
 mod server;
 mod shared;
 mod time;
 mod wire;
 mod xml;
 
-pub use control::client::{Control, Failed};
+pub use control::client::{Control, ControlError};
 pub use server::{Options, Server};
 pub use wire::{
     AccessKey, Act, BalancerKind, BalancerView, CallCount, CheckBy, Counters, Credentials, Fault, FaultKind,

@@ -1,5 +1,4 @@
-//! `deployinator-fakeaws`: the stand-in as a process of its own. It prints where its doors are, as one line of JSON, and
-//! runs until it is told to stop.
+//! `deployinator-fakeaws`: runs the fake AWS until SIGTERM or SIGINT. It prints its URLs as one line of JSON.
 
 use std::{net::SocketAddr, process::ExitCode};
 
@@ -9,23 +8,23 @@ use fakeaws::{Options, Server, Settings};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// A stand-in for the parts of AWS that are used here, for tests and the demo.
+/// Run a fake AWS for tests and the demo.
 #[derive(Debug, Parser)]
 #[command(name = "deployinator-fakeaws")]
 struct Arguments {
-    /// Where EC2, ELBv2, Auto Scaling, STS and S3 listen. Port 0: any free one.
+    /// Listen address of the AWS APIs. Port 0 selects a free port.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     api: SocketAddr,
-    /// Where the metadata service of all instances listens.
+    /// Listen address of the shared metadata service.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     metadata: SocketAddr,
-    /// Where the control door listens.
+    /// Listen address of the control API.
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
     control: SocketAddr,
-    /// The one region that there is.
+    /// The account's only region.
     #[arg(long, value_name = "REGION", default_value = "eu-central-1")]
     region: String,
-    /// Everything else about the account, as JSON; what is left out is as ever.
+    /// Other account settings, as JSON. Omitted keys keep their defaults.
     #[arg(long, value_name = "JSON", default_value = "{}")]
     settings: String,
 }
@@ -49,16 +48,16 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let settings: Settings = serde_json::from_str(&arguments.settings).context("read --settings")?;
     let settings = Settings { region: arguments.region, ..settings };
     let Arguments { api, metadata, control, .. } = arguments;
-    let mut told = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
+    let mut sigterm = signal(SignalKind::terminate()).context("watch for SIGTERM")?;
     let server = Server::start(Options { api, metadata, control, settings }).await.context("listen")?;
-    let doors = json!({
+    let endpoints = json!({
         "api": server.api_url(),
         "metadata": server.metadata_url(),
         "control": server.control_url(),
     });
-    println!("{doors}");
+    println!("{endpoints}");
     tokio::select! {
-        _ = told.recv() => (),
+        _ = sigterm.recv() => (),
         interrupted = tokio::signal::ctrl_c() => interrupted.context("watch for SIGINT")?,
     }
     server.shutdown().await;

@@ -1,9 +1,7 @@
-//! The metadata service of instances, IMDSv2: a token first, then everything with it. Only an instance
-//! that is made so is also answered without one.
+//! The instance metadata service, IMDSv2. Requests need a token, unless the instance has `tokens_optional`.
 //!
-//! Which instance asks is told in three ways, the first that fits: by the listener, if it is one of the instance's own; by
-//! a path that begins with its id (`/i-0123456789abcdef0/latest/...`); by the address that the call comes from, if it is
-//! an address of the instance.
+//! The calling instance is identified by the first of these that applies: its dedicated listener, a path that starts
+//! with its id (`/i-0123456789abcdef0/latest/...`), or the request's source address.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -13,7 +11,7 @@ use localbalancer::proxy::ResponseBody;
 use serde_json::json;
 
 use crate::{
-    api::{Reply, Silent},
+    api::{Reply, CloseConnection},
     cloud::{Instance, Now, hex},
     keys::Owner,
     query::decode,
@@ -24,47 +22,47 @@ use crate::{
 
 const TOKEN: &str = "x-aws-ec2-metadata-token";
 const TOKEN_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
-/// What a caller is told that there is, who reads all of it: what each instance has.
+/// The listing of `meta-data/`: the entries that every instance has.
 const NAMES: &str = "ami-id\ninstance-id\ninstance-life-cycle\ninstance-type\nlocal-hostname\nlocal-ipv4\nmac\nplacement/\nservices/";
 
-/// The tokens that were given out: of which instance, and until when they are good.
+/// The issued tokens, each with its instance and expiry time.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
-    given: BTreeMap<String, (String, Now)>,
-    numbers: u64,
+    issued: BTreeMap<String, (String, Now)>,
+    counter: u64,
 }
 
 impl Tokens {
-    fn give(&mut self, instance: &str, lifetime: Duration, now: Now) -> String {
-        self.numbers += 1;
-        let token = hex(format!("token {instance} {}", self.numbers).as_bytes(), 20);
-        self.given.retain(|_, (_, until)| now < *until);
-        self.given.insert(token.clone(), (instance.to_owned(), now + lifetime));
+    fn issue(&mut self, instance: &str, lifetime: Duration, now: Now) -> String {
+        self.counter += 1;
+        let token = hex(format!("token {instance} {}", self.counter).as_bytes(), 20);
+        self.issued.retain(|_, (_, until)| now < *until);
+        self.issued.insert(token.clone(), (instance.to_owned(), now + lifetime));
         token
     }
 
-    fn is_good(&self, token: &str, instance: &str, now: Now) -> bool {
-        self.given.get(token).is_some_and(|(of, until)| of == instance && now < *until)
+    fn is_valid(&self, token: &str, instance: &str, now: Now) -> bool {
+        self.issued.get(token).is_some_and(|(issued_to, until)| issued_to == instance && now < *until)
     }
 }
 
-/// Answers one request; `own` is the instance that the listener belongs to.
+/// Handles one request. `listener_owner` is set for an instance's dedicated listener.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
-    own: Option<Arc<str>>,
+    listener_owner: Option<Arc<str>>,
     request: Request<Incoming>,
     from: SocketAddr,
-) -> Result<Response<ResponseBody>, Silent> {
+) -> Result<Response<ResponseBody>, CloseConnection> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     let (prefix, path) = match path.split_once('/') {
         Some((prefix, rest)) if prefix.starts_with("i-") => (Some(prefix.to_owned()), rest.to_owned()),
         _ => (None, path),
     };
     let now = shared.now();
-    let named = own.map(|own| own.to_string()).or(prefix);
+    let named = listener_owner.map(|id| id.to_string()).or(prefix);
     let by_address = || shared.lock().cloud().instance_at(from.ip(), now).map(|known| known.id.clone());
     let Some(id) = named.or_else(by_address) else {
-        return Ok(text(StatusCode::NOT_FOUND, format!("{} is no address of an instance", from.ip())).whole());
+        return Ok(text(StatusCode::NOT_FOUND, format!("{} is not the address of an instance", from.ip())).into_response());
     };
     let rest = match path.split_once('/') {
         Some((version, rest)) if is_version(version) => rest,
@@ -74,9 +72,9 @@ pub(crate) async fn answer(
     if let Some(FaultKind::Slow { ms }) = fault {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
-    let broken = |status: StatusCode| Ok(text(status, status.to_string()).whole());
+    let broken = |status: StatusCode| Ok(text(status, status.to_string()).into_response());
     match fault {
-        Some(FaultKind::Drop | FaultKind::LoseAnswer) => return Err(Silent),
+        Some(FaultKind::Drop | FaultKind::LoseAnswer) => return Err(CloseConnection),
         Some(FaultKind::Throttle | FaultKind::Unavailable) => return broken(StatusCode::SERVICE_UNAVAILABLE),
         Some(FaultKind::Error) => return broken(StatusCode::INTERNAL_SERVER_ERROR),
         Some(FaultKind::Html) => return broken(StatusCode::BAD_GATEWAY),
@@ -86,10 +84,10 @@ pub(crate) async fn answer(
     }
     let now = shared.now();
     let reply = respond(&mut shared.lock(), &id, rest, &request, now);
-    Ok(if fault == Some(FaultKind::CutAnswer) { reply.cut() } else { reply.whole() })
+    Ok(if fault == Some(FaultKind::CutAnswer) { reply.into_truncated_response() } else { reply.into_response() })
 }
 
-/// Whether this is how a path begins: with the date of a version, or with the latest one. All versions have the same here.
+/// Whether a path segment is an API version: a date or `latest`. All versions serve the same data.
 fn is_version(name: &str) -> bool {
     let is_date = || name.len() == 10 && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     name == "latest" || is_date()
@@ -101,7 +99,7 @@ fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>,
         if request.method() != Method::PUT {
             return text(StatusCode::METHOD_NOT_ALLOWED, "");
         }
-        // Whoever came through a proxy is not the instance itself.
+        // A proxied request does not come from the instance itself.
         if header("x-forwarded-for").is_some() {
             return text(StatusCode::FORBIDDEN, "");
         }
@@ -109,19 +107,19 @@ fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>,
         let Some(seconds @ 1..=21_600) = lifetime else {
             return text(StatusCode::BAD_REQUEST, "");
         };
-        let token = world.tokens.give(id, Duration::from_secs(seconds), now);
+        let token = world.tokens.issue(id, Duration::from_secs(seconds), now);
         let mut reply = text(StatusCode::OK, token);
         reply.headers.push((TOKEN_TTL, seconds.to_string()));
         return reply;
     }
     let instance = world.cloud().instance(id, now).cloned();
-    let without = || instance.as_ref().is_ok_and(|instance| instance.made.tokens_optional);
-    if !header(TOKEN).map_or_else(without, |token| world.tokens.is_good(token, id, now)) {
+    let allows_no_token = || instance.as_ref().is_ok_and(|instance| instance.spec.tokens_optional);
+    if !header(TOKEN).map_or_else(allows_no_token, |token| world.tokens.is_valid(token, id, now)) {
         return text(StatusCode::UNAUTHORIZED, "");
     }
     let Ok(instance) = instance else { return text(StatusCode::NOT_FOUND, "") };
     if path == "user-data" {
-        let data = instance.made.user_data.map(Bytes::from);
+        let data = instance.spec.user_data.map(Bytes::from);
         let found =
             |body| Reply { content_type: "application/octet-stream", body, ..text(StatusCode::OK, "") };
         return data.map_or_else(|| text(StatusCode::NOT_FOUND, ""), found);
@@ -133,9 +131,9 @@ fn respond(world: &mut World, id: &str, path: &str, request: &Request<Incoming>,
     found.map_or_else(|| text(StatusCode::NOT_FOUND, ""), |found| text(StatusCode::OK, found))
 }
 
-/// What is at a path; a path that ends with `/` is a list of names.
+/// The value at a path. A path that ends with `/` gives a listing.
 fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
-    let made = &instance.made;
+    let spec = &instance.spec;
     let settings = &world.cloud().settings;
     let mac = "0a:00:00:00:00:01";
     if path == "dynamic/instance-identity/document" {
@@ -149,26 +147,26 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
             "instanceId": instance.id,
             "instanceType": "t3.micro",
             "pendingTime": at,
-            "privateIp": made.private_ipv4,
+            "privateIp": spec.private_ipv4,
             "region": settings.region,
             "version": "2017-09-30",
         });
         return serde_json::to_string_pretty(&document).ok();
     }
     let name = path.strip_prefix("meta-data/")?;
-    if let Some(key) = name.strip_prefix("tags/instance").filter(|_| made.tags_in_metadata) {
+    if let Some(key) = name.strip_prefix("tags/instance").filter(|_| spec.tags_in_metadata) {
         let key = key.trim_start_matches('/');
         if key.is_empty() {
-            return Some(made.tags.keys().cloned().collect::<Vec<_>>().join("\n"));
+            return Some(spec.tags.keys().cloned().collect::<Vec<_>>().join("\n"));
         }
-        return made.tags.get(&decode(key)).cloned();
+        return spec.tags.get(&decode(key)).cloned();
     }
-    if let Some(of_interface) = name.strip_prefix("network/interfaces/macs/") {
-        return match of_interface.strip_prefix(mac).map(|rest| rest.trim_matches('/')) {
-            None if of_interface.is_empty() => Some(format!("{mac}/")),
-            Some("ipv6s") => made.ipv6.map(|ip| ip.to_string()),
-            Some("local-ipv4s") => made.private_ipv4.map(|ip| ip.to_string()),
-            Some("public-ipv4s") => made.public_ipv4.map(|ip| ip.to_string()),
+    if let Some(interface_path) = name.strip_prefix("network/interfaces/macs/") {
+        return match interface_path.strip_prefix(mac).map(|rest| rest.trim_matches('/')) {
+            None if interface_path.is_empty() => Some(format!("{mac}/")),
+            Some("ipv6s") => spec.ipv6.map(|ip| ip.to_string()),
+            Some("local-ipv4s") => spec.private_ipv4.map(|ip| ip.to_string()),
+            Some("public-ipv4s") => spec.public_ipv4.map(|ip| ip.to_string()),
             _ => None,
         };
     }
@@ -178,11 +176,11 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
         "services/" => Some("domain\npartition".to_owned()),
         "services/domain" => Some("amazonaws.com".to_owned()),
         "services/partition" => Some("aws".to_owned()),
-        "local-hostname" => made.private_ipv4.map(|ip| {
+        "local-hostname" => spec.private_ipv4.map(|ip| {
             format!("ip-{}.{}.compute.internal", ip.to_string().replace('.', "-"), settings.region)
         }),
         "instance-id" => Some(instance.id.clone()),
-        "autoscaling/target-lifecycle-state" => made.lifecycle.clone(),
+        "autoscaling/target-lifecycle-state" => spec.lifecycle.clone(),
         "spot/instance-action" => instance.interruption.as_ref().map(|(action, at)| {
             let time = time::iso_seconds(world.cloud().began + *at);
             json!({ "action": action, "time": time }).to_string()
@@ -190,29 +188,29 @@ fn look_up(world: &World, instance: &Instance, path: &str) -> Option<String> {
         "ami-id" => Some("ami-0123456789abcdef0".to_owned()),
         "instance-type" => Some("t3.micro".to_owned()),
         "instance-life-cycle" => Some("on-demand".to_owned()),
-        "local-ipv4" => made.private_ipv4.map(|ip| ip.to_string()),
-        "public-ipv4" => made.public_ipv4.map(|ip| ip.to_string()),
-        "ipv6" => made.ipv6.map(|ip| ip.to_string()),
+        "local-ipv4" => spec.private_ipv4.map(|ip| ip.to_string()),
+        "public-ipv4" => spec.public_ipv4.map(|ip| ip.to_string()),
+        "ipv6" => spec.ipv6.map(|ip| ip.to_string()),
         "mac" => Some(mac.to_owned()),
-        // The command line of AWS asks with a slash.
+        // The AWS CLI adds a trailing slash.
         "placement/availability-zone" | "placement/availability-zone/" => Some(instance.zone.clone()),
         "placement/region" => Some(settings.region.clone()),
         _ => None,
     }
 }
 
-/// The name of the role, or with that name its credentials.
+/// The role's credentials, or its name if `role` is empty.
 fn credentials(world: &mut World, instance: &Instance, role: &str, now: Now) -> Option<String> {
-    let own = instance.made.role.as_deref()?;
+    let instance_role = instance.spec.role.as_deref()?;
     let settings = &world.cloud().settings;
     let account = settings.account.clone();
     let lifetime = settings.credentials;
-    let owner = Owner { account, role: Some(own.to_owned()), name: instance.id.clone() };
+    let owner = Owner { account, role: Some(instance_role.to_owned()), name: instance.id.clone() };
     let key = world.keys.issue(&owner, lifetime, now)?;
     if role.is_empty() {
-        return Some(own.to_owned());
+        return Some(instance_role.to_owned());
     }
-    if role != own {
+    if role != instance_role {
         return None;
     }
     let at = |moment| time::iso_seconds(world.cloud().began + moment);

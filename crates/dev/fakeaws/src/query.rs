@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::refusal::Refusal;
+use crate::api_error::ApiError;
 
 /// The parameters of one call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ impl FromIterator<(String, String)> for Params {
 }
 
 impl Params {
-    /// Reads a form, as bodies and query strings are.
+    /// Parses a URL-encoded body or query string.
     pub(crate) fn parse(form: &str) -> Self {
         pairs(form).collect()
     }
@@ -24,18 +24,18 @@ impl Params {
         self.0.get(name).map(String::as_str)
     }
 
-    /// A parameter that has to be there.
-    pub(crate) fn need(&self, name: &str) -> Result<&str, Refusal> {
+    /// A required parameter.
+    pub(crate) fn require(&self, name: &str) -> Result<&str, ApiError> {
         self.get(name).ok_or_else(|| {
-            Refusal::validation(format!("1 validation error detected: Value at '{name}' must not be null"))
+            ApiError::validation(format!("1 validation error detected: Value at '{name}' must not be null"))
         })
     }
 
-    /// A number, where there is one.
-    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
+    /// An optional numeric parameter.
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
         let read = |text: &str| {
             text.parse().map_err(|_| {
-                Refusal::new(
+                ApiError::new(
                     "MalformedInput",
                     format!("Value ( {text} ) for parameter {name} is not a number"),
                 )
@@ -51,15 +51,15 @@ impl Params {
 
     /// The parameters of each structure in a list.
     pub(crate) fn structures(&self, name: &str) -> Vec<Self> {
-        let of = |number: u32| {
+        let structure = |number: u32| {
             let prefix = format!("{name}.{number}.");
-            let own = self
+            let fields = self
                 .0
                 .iter()
                 .filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?.to_owned(), value.clone())));
-            Self(own.collect())
+            Self(fields.collect())
         };
-        self.numbers(name).into_iter().map(of).collect()
+        self.numbers(name).into_iter().map(structure).collect()
     }
 
     fn numbers(&self, name: &str) -> BTreeSet<u32> {
@@ -69,7 +69,7 @@ impl Params {
     }
 }
 
-/// Names and values of a form as they come, also where a name is there twice.
+/// The names and values of a form in order, including duplicates.
 pub(crate) fn pairs(form: &str) -> impl Iterator<Item = (String, String)> {
     let pairs = form.split('&').filter(|pair| !pair.is_empty());
     pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).map(decode_pair)
@@ -79,7 +79,7 @@ fn decode_pair((name, value): (&str, &str)) -> (String, String) {
     (decode(&name.replace('+', " ")), decode(&value.replace('+', " ")))
 }
 
-/// Undoes percent-encoding. What is no code stays as it is.
+/// Decodes percent-encoding. Invalid escapes are left unchanged.
 pub(crate) fn decode(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut decoded = Vec::with_capacity(bytes.len());
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_and_structures_are_read_in_the_order_of_their_numbers() {
+    fn lists_and_structures_are_ordered_by_index() {
         let form = "Action=A&Names.member.2=b&Names.member.10=c&Names.member.1=a&T.member.2.Id=x%2Fy&T.member.1.Id=z+z\
                     &T.member.1.Port=80&Filter.1.Value.1=one&Filter.1.Name=tag%3Ak";
         let params = Params::parse(form);
@@ -117,6 +117,6 @@ mod tests {
         assert_eq!(targets[1].get("Id"), Some("x/y"));
         let filter = &params.structures("Filter")[0];
         assert_eq!((filter.get("Name"), filter.list("Value")), (Some("tag:k"), vec!["one"]));
-        assert!(params.need("Marker").is_err() && targets[0].number::<u16>("Id").is_err());
+        assert!(params.require("Marker").is_err() && targets[0].number::<u16>("Id").is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! How often calls may be made, as AWS counts it: buckets of tokens, one used by each call, filled again with time.
+//! Rate limits with token buckets, as on AWS.
 
 use crate::{cloud::Now, faults::matches, wire::Rate};
 
-/// The rates that are kept. A call needs a token of each that is about it.
+/// The active rate limits. A call needs a token from every matching bucket.
 #[derive(Debug, Default)]
 pub(crate) struct Rates(Vec<Bucket>);
 
@@ -17,20 +17,20 @@ struct Bucket {
 const TOKEN: u64 = 1_000_000;
 
 impl Rates {
-    /// Keeps these rates from now on, with full buckets.
+    /// Replaces the limits, starting with full buckets.
     pub(crate) fn set(&mut self, rates: Vec<Rate>, now: Now) {
         let bucket = |rate: Rate| Bucket { level: u64::from(rate.burst) * TOKEN, rate, filled: now };
         self.0 = rates.into_iter().map(bucket).collect();
     }
 
-    /// Whether this call is within all rates. One that is not uses up nothing.
+    /// Whether the call is within all limits. A throttled call consumes no tokens.
     pub(crate) fn admit(&mut self, action: &str, now: Now) -> bool {
-        let is_about = |rate: &Rate| rate.actions.iter().any(|pattern| matches(pattern, action));
-        let mut own: Vec<&mut Bucket> = self.0.iter_mut().filter(|bucket| is_about(&bucket.rate)).collect();
-        own.iter_mut().for_each(|bucket| bucket.fill(now));
-        let is_within = own.iter().all(|bucket| bucket.level >= TOKEN);
+        let applies = |rate: &Rate| rate.actions.iter().any(|pattern| matches(pattern, action));
+        let mut buckets: Vec<&mut Bucket> = self.0.iter_mut().filter(|bucket| applies(&bucket.rate)).collect();
+        buckets.iter_mut().for_each(|bucket| bucket.fill(now));
+        let is_within = buckets.iter().all(|bucket| bucket.level >= TOKEN);
         if is_within {
-            own.iter_mut().for_each(|bucket| bucket.level -= TOKEN);
+            buckets.iter_mut().for_each(|bucket| bucket.level -= TOKEN);
         }
         is_within
     }
@@ -42,7 +42,8 @@ impl Bucket {
         let gained = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
         let gained = gained.saturating_mul(self.rate.per_second.into());
         let full = u64::from(self.rate.burst) * TOKEN;
-        (self.level, self.filled) = (full.min(self.level.saturating_add(gained)), now.max(self.filled));
+        self.level = full.min(self.level.saturating_add(gained));
+        self.filled = now.max(self.filled);
     }
 }
 
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_admitted_and_then_so_many_a_second() {
+    fn bucket_allows_a_burst_then_the_refill_rate() {
         let mut rates = Rates::default();
         rates.set(vec![Rate::of(&["elb:*"], 3, 2), Rate::of(&["elb:slow"], 1, 1)], Duration::ZERO);
         let mut admitted = |action: &str, ms| rates.admit(action, Duration::from_millis(ms));
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_reads_forty_parameters_a_second() {
+    fn parameter_reads_are_limited_to_40_per_second() {
         let mut rates = Rates::default();
         rates.set(Rate::all_of_aws(), Duration::ZERO);
         for second in 0..3 {
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn an_account_registers_and_deregisters_from_one_bucket() {
+    fn register_and_deregister_share_a_bucket() {
         let mut rates = Rates::default();
         rates.set(Rate::all_of_aws(), Duration::ZERO);
         let mut admitted = |action: &str, times: usize| {
@@ -84,6 +85,6 @@ mod tests {
             (0..times).filter(|_| rates.admit(&action, Duration::ZERO)).count()
         };
         assert_eq!((admitted("RegisterTargets", 15), admitted("DeregisterTargets", 15)), (15, 5));
-        assert_eq!(admitted("DescribeTargetHealth", 300), 200, "questions have their own");
+        assert_eq!(admitted("DescribeTargetHealth", 300), 200, "reads have a separate bucket");
     }
 }

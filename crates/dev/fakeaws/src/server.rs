@@ -1,4 +1,4 @@
-//! The stand-in as a thing to start and to stop.
+//! Starts and stops the server.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -8,23 +8,22 @@ use crate::{
     api,
     control::{self, client::Control},
     metadata,
-    plane::{carry, forward},
-    refusal::Refusal,
+    plane::{nlb, forward},
+    api_error::ApiError,
     shared::Shared,
     wire::{BalancerKind, ListenerView, Settings},
 };
 
-/// Where the doors are, and what is behind them.
+/// Listen addresses and account settings. Port 0 selects a free port.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where all the APIs listen. Port 0: any free one.
+    /// The address of the AWS APIs.
     pub api: SocketAddr,
-    /// Where the metadata service for all instances listens, which tells them apart by the address that they call from, or
-    /// by a path that begins with their id. Port 0: any free one.
+    /// The address of the shared metadata service, which identifies instances by source address or path prefix.
     pub metadata: SocketAddr,
-    /// Where the control door listens. Port 0: any free one.
+    /// The address of the control API.
     pub control: SocketAddr,
-    /// What holds for the whole account.
+    /// Account-wide settings.
     pub settings: Settings,
 }
 
@@ -36,7 +35,7 @@ impl Default for Options {
     }
 }
 
-/// A stand-in that runs. Dropping it stops it too, without waiting.
+/// A running server. Dropping it stops it without waiting.
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
@@ -46,51 +45,51 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts one on the current runtime.
+    /// Starts a server on the current runtime.
     ///
     /// # Errors
     /// When one of the addresses cannot be listened on.
     pub async fn start(options: Options) -> io::Result<Self> {
         let shared = Shared::new(options.settings);
-        let apis = TcpListener::bind(options.api).await?;
-        let door = TcpListener::bind(options.control).await?;
-        let api = apis.local_addr()?;
-        let control = door.local_addr()?;
+        let api_socket = TcpListener::bind(options.api).await?;
+        let control_socket = TcpListener::bind(options.control).await?;
+        let api = api_socket.local_addr()?;
+        let control = control_socket.local_addr()?;
         let metadata = listen_for_metadata(&shared, options.metadata, None).await?;
         let state = shared.clone();
-        shared.tasks.listen(apis, move |request, from| api::answer(state.clone(), request, from));
+        shared.tasks.listen(api_socket, move |request, from| api::answer(state.clone(), request, from));
         let state = shared.clone();
-        shared.tasks.listen(door, move |request, _| control::answer(state.clone(), request));
+        shared.tasks.listen(control_socket, move |request, _| control::answer(state.clone(), request));
         shared.tasks.spawn(shared.clone().tick());
         Ok(Self { shared, api, metadata, control })
     }
 
-    /// Where EC2, ELBv2, STS and S3 are: what `AWS_ENDPOINT_URL` is set to.
+    /// The URL of the AWS APIs, for `AWS_ENDPOINT_URL`.
     #[must_use]
     pub fn api_url(&self) -> String {
         format!("http://{}", self.api)
     }
 
-    /// Where the metadata service of all instances is: what `AWS_EC2_METADATA_SERVICE_ENDPOINT` is set to where instances
-    /// have addresses of their own to call from. See [`Control::open_metadata`] for where they have not.
+    /// The URL of the shared metadata service, for `AWS_EC2_METADATA_SERVICE_ENDPOINT`. If instances have no distinct
+    /// source addresses, use [`Control::open_metadata`] instead.
     #[must_use]
     pub fn metadata_url(&self) -> String {
         format!("http://{}", self.metadata)
     }
 
-    /// Where the control door is.
+    /// The URL of the control API.
     #[must_use]
     pub fn control_url(&self) -> String {
         format!("http://{}", self.control)
     }
 
-    /// A client of the control door.
+    /// A client of the control API.
     #[must_use]
     pub fn control(&self) -> Control {
         Control::new(&self.control_url())
     }
 
-    /// Stops listening and checking, and lets requests in flight go on for up to 2 s.
+    /// Stops the listeners and health checks, and gives in-flight requests up to 2 s to finish.
     pub async fn shutdown(self) {
         self.shared.tasks.end().await;
     }
@@ -108,37 +107,37 @@ pub(crate) async fn listen(
     balancer: &str,
     address: SocketAddr,
     group: &str,
-) -> io::Result<Result<ListenerView, Refusal>> {
+) -> io::Result<Result<ListenerView, ApiError>> {
     let socket = TcpListener::bind(address).await?;
     let address = socket.local_addr()?;
-    let made = shared.change(|cloud, _| {
+    let created = shared.change(|cloud, _| {
         let listener = cloud.make_listener(balancer, address, group)?;
         Ok((cloud.balancer(&listener.balancer)?.kind, listener.arn))
     });
-    Ok(made.map(|(kind, arn)| {
+    Ok(created.map(|(kind, arn)| {
         let state = shared.clone();
-        let own = Arc::<str>::from(arn.as_str());
+        let owner = Arc::<str>::from(arn.as_str());
         match kind {
             BalancerKind::Application => shared.tasks.listen(socket, move |request, from| {
-                forward::forward(state.clone(), own.clone(), request, from)
+                forward::forward(state.clone(), owner.clone(), request, from)
             }),
-            BalancerKind::Network => shared.tasks.spawn(carry::carry(state, own, socket)),
+            BalancerKind::Network => shared.tasks.spawn(nlb::serve(state, owner, socket)),
         }
         ListenerView { arn, address }
     }))
 }
 
-/// Opens a metadata service: of one instance, or of all.
+/// Starts a metadata service for one instance, or a shared one.
 pub(crate) async fn listen_for_metadata(
     shared: &Arc<Shared>,
     address: SocketAddr,
-    own: Option<Arc<str>>,
+    owner: Option<Arc<str>>,
 ) -> io::Result<SocketAddr> {
     let socket = TcpListener::bind(address).await?;
     let address = socket.local_addr()?;
     let state = shared.clone();
     shared
         .tasks
-        .listen(socket, move |request, from| metadata::answer(state.clone(), own.clone(), request, from));
+        .listen(socket, move |request, from| metadata::answer(state.clone(), owner.clone(), request, from));
     Ok(address)
 }

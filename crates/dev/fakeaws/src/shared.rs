@@ -1,4 +1,4 @@
-//! What all doors share: the state and its past, the faults, the calls that were counted, and the requests in flight.
+//! State shared by all endpoints: the account and its history, faults, call counts and in-flight requests.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,20 +9,20 @@ use std::{
 use localbalancer::Tasks;
 
 use crate::{
-    cloud::{Cloud, Failure, Member, Now, Stay},
+    cloud::{Cloud, Failure, Member, Now, RegistrationId},
     faults::{Faults, matches},
     keys::Keys,
     metadata::Tokens,
     plane::{Plane, health},
     rates::Rates,
-    refusal::Refusal,
+    api_error::ApiError,
     wire::{Act, CallCount, FaultKind, Settings},
 };
 
-/// How far back an answer can come from.
-const PAST: Duration = Duration::from_secs(300);
-/// How often is looked for what only time changes.
-const TICK: Duration = Duration::from_millis(20);
+/// How long snapshots are kept for stale responses.
+const HISTORY_RETENTION: Duration = Duration::from_secs(300);
+/// The interval at which time-driven changes are applied.
+const TICK_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -31,16 +31,16 @@ pub(crate) struct Shared {
     pub(crate) tasks: Tasks,
 }
 
-/// Everything that changes.
+/// The mutable state.
 #[derive(Debug)]
 pub(crate) struct World {
-    /// The state as it is.
+    /// The current state of the account.
     cloud: Arc<Cloud>,
-    /// The states before, each with the time since when it was so, the oldest first.
-    past: VecDeque<(Now, Arc<Cloud>)>,
+    /// Snapshots with their start times, oldest first.
+    history: VecDeque<(Now, Arc<Cloud>)>,
     pub(crate) faults: Faults,
     pub(crate) rates: Rates,
-    /// What the roles may do, as in an IAM policy; everything, if nothing is said.
+    /// The IAM actions that roles may call. `None` allows all.
     pub(crate) allowed: Option<Vec<String>>,
     pub(crate) keys: Keys,
     pub(crate) tokens: Tokens,
@@ -54,7 +54,7 @@ impl Shared {
         rates.set(settings.rates.clone(), Duration::ZERO);
         let cloud = Arc::new(Cloud::new(settings, SystemTime::now()));
         let world = World {
-            past: [(Duration::ZERO, cloud.clone())].into(),
+            history: [(Duration::ZERO, cloud.clone())].into(),
             cloud,
             faults: Faults::default(),
             rates,
@@ -67,10 +67,10 @@ impl Shared {
         Arc::new(Self { began: Instant::now(), world: Mutex::new(world), tasks: Tasks::default() })
     }
 
-    /// Does what only time brings, until the server stops.
+    /// Applies time-driven changes until the server stops.
     pub(crate) async fn tick(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(TICK_INTERVAL).await;
             self.advance();
         }
     }
@@ -91,23 +91,23 @@ impl Shared {
         self.began.elapsed()
     }
 
-    /// The state as it was so long ago, and when that was.
+    /// The snapshot from `ago` before now, and that time.
     pub(crate) fn as_of(&self, ago: Duration) -> (Arc<Cloud>, Now) {
         let now = self.now();
         let then = now.saturating_sub(ago);
         let world = self.lock();
-        let found = world.past.iter().rev().find(|(since, _)| *since <= then);
+        let found = world.history.iter().rev().find(|(since, _)| *since <= then);
         match found {
             Some((_, cloud)) if !ago.is_zero() => (cloud.clone(), then),
             _ => (world.cloud.clone(), now),
         }
     }
 
-    /// Changes the state; a refusal changes nothing.
+    /// Updates the state, unless `act` fails.
     pub(crate) fn change<T>(
         &self,
-        act: impl FnOnce(&mut Cloud, Now) -> Result<T, Refusal>,
-    ) -> Result<T, Refusal> {
+        act: impl FnOnce(&mut Cloud, Now) -> Result<T, ApiError>,
+    ) -> Result<T, ApiError> {
         let now = self.now();
         let mut world = self.lock();
         let mut next = (*world.cloud).clone();
@@ -122,30 +122,30 @@ impl Shared {
         self: &Arc<Self>,
         arn: &str,
         targets: &[(String, Option<u16>)],
-    ) -> Result<(), Refusal> {
-        let stays = self.change(|cloud, now| cloud.register(arn, targets, now))?;
-        for stay in stays {
-            self.tasks.spawn(health::check(self.clone(), arn.to_owned(), stay));
+    ) -> Result<(), ApiError> {
+        let registrations = self.change(|cloud, now| cloud.register(arn, targets, now))?;
+        for registration_id in registrations {
+            self.tasks.spawn(health::check(self.clone(), arn.to_owned(), registration_id));
         }
         Ok(())
     }
 
-    /// Takes note of a health check, or of there being nothing to check.
-    pub(crate) fn checked(&self, arn: &str, stay: Stay, outcome: Option<Result<(), Failure>>) {
+    /// Records a health check. `None` means that the target cannot be checked.
+    pub(crate) fn checked(&self, arn: &str, registration_id: RegistrationId, outcome: Option<Result<(), Failure>>) {
         let now = self.now();
         let mut world = self.lock();
         let mut next = (*world.cloud).clone();
-        if next.checked(arn, stay, outcome, now) {
+        if next.checked(arn, registration_id, outcome, now) {
             world.replace(next, now);
             world.sample(now);
         } else {
-            // Counted only: nobody who asks about the past sees a difference.
+            // Only counters changed, which the API does not show, so no snapshot is needed.
             world.cloud = Arc::new(next);
         }
     }
 
-    /// Terminates, stops, starts or forgets an instance. The targets of one that is terminated drain from then on.
-    pub(crate) fn act(&self, id: &str, act: Act) -> Result<(), Refusal> {
+    /// Terminates, stops, starts or forgets an instance. A terminated instance's targets start draining.
+    pub(crate) fn act(&self, id: &str, act: Act) -> Result<(), ApiError> {
         let gone = self.change(|cloud, now| {
             cloud.act(id, act, now)?;
             Ok(cloud.advance(now))
@@ -154,14 +154,14 @@ impl Shared {
         Ok(())
     }
 
-    /// Takes a target out at once, and cuts its requests.
-    pub(crate) fn drop_target(&self, arn: &str, id: &str, port: u16) -> Result<(), Refusal> {
+    /// Removes a target immediately, and aborts its requests.
+    pub(crate) fn drop_target(&self, arn: &str, id: &str, port: u16) -> Result<(), ApiError> {
         let gone = self.change(|cloud, _| cloud.drop_target(arn, id, port))?;
         self.lock().cut(gone);
         Ok(())
     }
 
-    /// Counts a call, which may have been made with credentials that have expired, and says what is to happen to it.
+    /// Counts a call, and returns the fault to apply. `is_expired` refers to the caller's credentials.
     pub(crate) fn called(&self, action: &str, caller: &str, is_expired: bool) -> Option<FaultKind> {
         let now = self.now();
         let mut world = self.lock();
@@ -207,17 +207,17 @@ impl World {
         &self.cloud
     }
 
-    /// The state and the requests in flight, for whoever needs both.
+    /// Borrows the account and the data plane together.
     pub(crate) fn with_plane(&mut self) -> (&Cloud, &mut Plane) {
         (&self.cloud, &mut self.plane)
     }
 
     fn replace(&mut self, next: Cloud, now: Now) {
         self.cloud = Arc::new(next);
-        self.past.push_back((now, self.cloud.clone()));
-        // The one that held at the beginning of the time that can be asked about has to stay.
-        while self.past.get(1).is_some_and(|(since, _)| *since + PAST < now) {
-            self.past.pop_front();
+        self.history.push_back((now, self.cloud.clone()));
+        // Keep the snapshot that was current at the start of the retention period.
+        while self.history.get(1).is_some_and(|(since, _)| *since + HISTORY_RETENTION < now) {
+            self.history.pop_front();
         }
     }
 

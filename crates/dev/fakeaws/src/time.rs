@@ -1,4 +1,4 @@
-//! Moments as the APIs write them.
+//! The timestamp formats of the AWS APIs.
 
 use std::time::{Duration, SystemTime};
 
@@ -8,13 +8,13 @@ pub(crate) fn iso(at: SystemTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
-/// The same without the part of a second.
+/// Like [`iso`], without fractional seconds.
 pub(crate) fn iso_seconds(at: SystemTime) -> String {
     let text = iso(at);
     format!("{}Z", text.split('.').next().unwrap_or_default())
 }
 
-/// As in `20261121T204124Z`: what signatures have.
+/// As in `20261121T204124Z`, the format in signatures.
 pub(crate) fn basic(at: SystemTime) -> String {
     iso_seconds(at).replace(['-', ':'], "")
 }
@@ -30,10 +30,10 @@ pub(crate) fn http(at: SystemTime) -> String {
 
 struct Parts {
     year: u64,
-    /// From 1.
+    /// January is 1.
     month: usize,
     day: u64,
-    /// From Thursday, which the first day was.
+    /// Thursday, the weekday of the Unix epoch, is 0.
     weekday: usize,
     hour: u64,
     minute: u64,
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn days_are_those_of_the_calendar() {
+    fn timestamps_match_known_dates() {
         for (seconds, text, line) in [
             (0, "1970-01-01T00:00:00Z", "Thu, 01 Jan 1970 00:00:00 GMT"),
             (951_827_696, "2000-02-29T12:34:56Z", "Tue, 29 Feb 2000 12:34:56 GMT"),

@@ -1,4 +1,4 @@
-//! XML as the APIs answer it.
+//! A minimal XML writer for API responses.
 
 use std::fmt::Display;
 
@@ -17,27 +17,27 @@ impl Xml {
         xml.0
     }
 
-    /// An element with others in it.
+    /// Writes an element with children.
     pub(crate) fn node(&mut self, name: &str, inner: impl FnOnce(&mut Self)) {
         self.0.push_str(&format!("<{name}>"));
         inner(self);
         self.0.push_str(&format!("</{name}>"));
     }
 
-    /// An element with text in it.
+    /// Writes a text element.
     pub(crate) fn leaf(&mut self, name: &str, text: impl Display) {
         let text = text.to_string().replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         self.node(name, |xml| xml.0.push_str(&text.replace('"', "&quot;")));
     }
 
-    /// An element with text in it, where there is text.
+    /// Writes a text element, unless `text` is `None`.
     pub(crate) fn maybe(&mut self, name: &str, text: Option<impl Display>) {
         if let Some(text) = text {
             self.leaf(name, text);
         }
     }
 
-    /// A list: an element for each of the items, in one for all.
+    /// Writes a `name` element with one `item` child per item.
     pub(crate) fn list<T>(
         &mut self,
         name: &str,
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_escaped_and_what_is_not_there_leaves_nothing() {
+    fn writer_escapes_text_and_omits_missing_values() {
         let document = Xml::document("A", "urn:x", |xml| {
             xml.leaf("B", "1 < 2 & \"3\"");
             xml.maybe("C", None::<u8>);

@@ -1,5 +1,5 @@
-//! The four calls of etcd's API that are needed. Their messages have two fields at the most, and are written and read by hand, so that
-//! nobody needs etcd's proto files.
+//! A minimal etcd client. Its requests have at most two fields, and are encoded directly to avoid a dependency on
+//! etcd's proto files.
 
 use anyhow::{Context, Result};
 use bytes::{Buf as _, BufMut as _};
@@ -11,9 +11,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// The lock.
-const LOCK: &[u8] = b"slot";
-/// How long a client's lease lives unrenewed, in seconds: longer than any run.
+const LOCK_NAME: &[u8] = b"slot";
+/// The lease's TTL in seconds. It outlasts any run, so it needs no renewal.
 const LEASE_S: u64 = 3600;
 
 /// A client with a lease.
@@ -27,37 +26,36 @@ impl Client {
     pub(super) async fn connect(url: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())?.tcp_nodelay(true);
         let mut client = Self { grpc: Grpc::new(endpoint.connect().await?), lease: 0 };
-        let answer = client.call("/etcdserverpb.Lease/LeaseGrant", number(1, LEASE_S)).await?;
-        client.lease = match field(&answer, 2) {
+        let response = client.call("/etcdserverpb.Lease/LeaseGrant", number(1, LEASE_S)).await?;
+        client.lease = match field(&response, 2) {
             Some(Field::Number(lease)) => lease,
             _ => anyhow::bail!("a lease without a number"),
         };
         Ok(client)
     }
 
-    /// Waits for the lock; the key that gives it back.
+    /// Waits for the lock, and returns the key to unlock it with.
     pub(super) async fn lock(&mut self) -> Result<Vec<u8>> {
-        let request = [text(1, LOCK), number(2, self.lease)].concat();
-        let answer = self.call("/v3lockpb.Lock/Lock", request).await?;
-        match field(&answer, 2) {
+        let request = [text(1, LOCK_NAME), number(2, self.lease)].concat();
+        let response = self.call("/v3lockpb.Lock/Lock", request).await?;
+        match field(&response, 2) {
             Some(Field::Text(key)) => Ok(key.to_vec()),
             _ => anyhow::bail!("a lock without a key"),
         }
     }
 
-    /// Gives the lock back.
     pub(super) async fn unlock(&mut self, key: &[u8]) -> Result<()> {
         self.call("/v3lockpb.Lock/Unlock", text(1, key)).await.map(drop)
     }
 
     async fn call(&mut self, path: &'static str, message: Vec<u8>) -> Result<Vec<u8>> {
         self.grpc.ready().await.with_context(|| format!("call {path}"))?;
-        let answer = self.grpc.unary(Request::new(message), PathAndQuery::from_static(path), Raw).await;
-        Ok(answer.with_context(|| format!("call {path}"))?.into_inner())
+        let response = self.grpc.unary(Request::new(message), PathAndQuery::from_static(path), Raw).await;
+        Ok(response.with_context(|| format!("call {path}"))?.into_inner())
     }
 }
 
-/// Messages as they are on the wire.
+/// A codec that passes encoded messages through.
 #[derive(Debug, Default)]
 struct Raw;
 
@@ -140,7 +138,7 @@ fn take_varint(from: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// The first field of this number; none when it is not there, or the message is none.
+/// The first field with this number, or `None` if it is missing or the message is malformed.
 fn field(message: &[u8], wanted: u64) -> Option<Field<'_>> {
     let mut rest = message;
     while !rest.is_empty() {
@@ -167,11 +165,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_as_they_were_written() {
+    fn encoded_fields_round_trip() {
         let message = [text(1, b"slot"), number(2, 7_587_878_123_456_789)].concat();
         assert_eq!(field(&message, 1), Some(Field::Text(b"slot")));
         assert_eq!(field(&message, 2), Some(Field::Number(7_587_878_123_456_789)));
         assert_eq!(field(&message, 3), None);
-        assert_eq!(field(&message[..3], 1), None, "it is cut off");
+        assert_eq!(field(&message[..3], 1), None, "the message is truncated");
     }
 }

@@ -1,15 +1,15 @@
-//! Finds handoffs in what agents log: a line for each report, and one for each change that an agent is assigned.
+//! Finds slot handoffs in the agents' logs.
 
 use std::{collections::BTreeSet, time::SystemTime};
 
-use crate::{agentlog::Line, stage::since, stats::Samples};
+use crate::{agentlog::Line, fixture::since, stats::Samples};
 
-/// What an agent logs when it proposes a report.
+/// The log message for a proposed report.
 const REPORTS: &str = "reports";
-/// What an agent logs when it is assigned a change.
+/// The log message for a granted change.
 const ASSIGNED: &str = "is assigned a change";
 
-/// From each release of a slot to the next grant, within these rollouts.
+/// The times from each release of a slot to the next grant, within these rollouts.
 pub(super) fn handoffs(mut lines: Vec<Line>, rollouts: &[u64]) -> Samples {
     lines.sort_by_key(|line| line.at);
     let mut seen = BTreeSet::new();
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handoff_is_from_a_release_to_the_next_new_grant_of_the_same_rollout() {
+    fn handoff_ends_at_the_next_grant_in_the_rollout() {
         let grant = |fence, rollout| {
             format!("\"message\":\"is assigned a change\",\"fence\":\"{fence}\",\"rollout\":{rollout}")
         };

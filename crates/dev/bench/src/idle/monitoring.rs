@@ -14,7 +14,7 @@ use tokio_rustls::{
     rustls::{ServerConfig, crypto::aws_lc_rs, pki_types::PrivateKeyDer},
 };
 
-use crate::stage::Stage;
+use crate::fixture::Fixture;
 
 const METRICS_PORT: u16 = 7102;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,7 +28,7 @@ pub(super) struct Receiver {
 
 impl Receiver {
     /// Starts the server, and configures the agents, which must not run yet.
-    pub(super) async fn configure(stage: &mut Stage) -> Result<Self> {
+    pub(super) async fn configure(fixture: &mut Fixture) -> Result<Self> {
         let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
         let key = PrivateKeyDer::Pkcs8(certified.signing_key.serialize_der().into());
         let tls = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -36,11 +36,11 @@ impl Receiver {
             .with_no_client_auth()
             .with_single_cert(vec![certified.cert.der().clone()], key)?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let [url, secret, roots] = ["url", "secret", "roots.pem"].map(|name| stage.dir().join(name));
+        let [url, secret, roots] = ["url", "secret", "roots.pem"].map(|name| fixture.dir().join(name));
         fs::write(&url, format!("https://{}/", listener.local_addr()?))?;
         fs::write(&secret, format!("whsec_{}", "A".repeat(32)))?;
         fs::write(&roots, certified.cert.pem() + &fs::read_to_string(SYSTEM_ROOTS).unwrap_or_default())?;
-        for agent in &mut stage.fleet.agents {
+        for agent in &mut fixture.fleet.agents {
             let tables = format!(
                 "\n[metrics]\nlisten = '{}:{METRICS_PORT}'\n[notify.chat]\nformat = 'slack'\nurl_file = {url:?}\n\
                  [notify.hook]\nformat = 'webhook'\nurl_file = {url:?}\nsecret_file = {secret:?}\n",
@@ -65,7 +65,7 @@ impl Receiver {
     /// Waits until both targets have had a message for each rollout.
     pub(super) async fn notified_of(&mut self, rollouts: usize) -> Result<()> {
         let arrived =
-            timeout(Duration::from_secs(60), self.messages.wait_for(|count| 2 * rollouts <= *count));
+            timeout(Duration::from_secs(60), self.messages.wait_for(|count| *count >= 2 * rollouts));
         arrived.await.context("wait for the notifications")??;
         Ok(())
     }
@@ -76,21 +76,22 @@ async fn answer(listener: &TcpListener, acceptor: &TlsAcceptor) -> Result<()> {
     stream.read_line(&mut String::new()).await?;
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;
     stream.flush().await?;
-    // Closing with unread data would reset the connection. The agent may close without a TLS alert, which is an error here.
+    // Closing with unread data would reset the connection. The agent may close without a TLS alert, which is an
+    // error here.
     let _ = stream.read_to_end(&mut Vec::new()).await;
     Ok(())
 }
 
 /// Scrapes every agent and asks for the status, until one of these fails.
-pub(super) async fn poll(stage: &Stage) -> Result<Infallible> {
+pub(super) async fn poll(fixture: &Fixture) -> Result<Infallible> {
     loop {
-        poll_once(stage).await?;
+        poll_once(fixture).await?;
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn poll_once(stage: &Stage) -> Result<()> {
-    for agent in &stage.fleet.agents {
+async fn poll_once(fixture: &Fixture) -> Result<()> {
+    for agent in &fixture.fleet.agents {
         let mut stream =
             TcpStream::connect((agent.address.ip(), METRICS_PORT)).await.context("scrape an agent")?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n").await?;
@@ -98,5 +99,5 @@ async fn poll_once(stage: &Stage) -> Result<()> {
         stream.read_to_string(&mut response).await?;
         ensure!(response.contains("deployinator_"), "{} has no metrics: {response}", agent.host);
     }
-    stage.fleet.status().await.map(drop)
+    fixture.fleet.status().await.map(drop)
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use demo::fleet::{SERVICE, SERVICE_PORT, Shape};
+use demo::fleet::{SERVICE, SERVICE_PORT, FleetOptions};
 use localbalancer::TargetState;
 use tokio::{
     process::Command,
@@ -18,7 +18,7 @@ use tokio::{
 
 use crate::{
     Run,
-    stage::{Stage, policy},
+    fixture::{Fixture, policy},
 };
 
 const FILES: [(&str, &str); 3] = [
@@ -36,48 +36,48 @@ pub(super) enum Tool {
 
 pub(super) struct Peer {
     pub(super) tool: Tool,
-    pub(super) stage: Stage,
-    /// How long a fleet has to mend itself.
-    pub(super) patience: Duration,
+    pub(super) fixture: Fixture,
+    /// How long to wait for the fleet to recover by itself.
+    pub(super) recovery_timeout: Duration,
 }
 
-/// What Ansible calls itself, where it is installed.
+/// Ansible's version, if it is installed.
 pub(super) fn ansible() -> Option<String> {
-    let ran = std::process::Command::new("ansible-playbook")
+    let output = std::process::Command::new("ansible-playbook")
         .arg("--version")
         .env("LC_ALL", "C.UTF-8")
         .output()
         .ok()?;
-    String::from_utf8_lossy(&ran.stdout).lines().next().map(str::to_owned)
+    String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
 }
 
 impl Peer {
     /// A fleet with a first release in service.
     pub(super) async fn serving(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
-        let stage = Stage::unstarted(&run.dir, Shape { hosts, ..Shape::default() }).await?;
-        let mut peer = Self { tool, stage, patience: Duration::from_secs(if run.quick { 1 } else { 10 }) };
-        let first = peer.stage.release("first", super::SERVICE)?;
+        let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
+        let mut peer = Self { tool, fixture, recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }) };
+        let first = peer.fixture.release("first", super::SERVICE)?;
         if tool == Tool::Deployinator {
-            peer.stage.form().await?;
-            peer.stage.roll(0, &first, &policy(1, super::SOAK)).await?;
+            peer.fixture.form().await?;
+            peer.fixture.roll(0, &first, &policy(1, super::SOAK)).await?;
         } else {
             peer.install(&first)?;
-            let ran = peer.command_of(Tool::Script, &first).output().await?;
-            ensure!(ran.status.success(), "the script, which needs bash and curl, failed: {ran:?}");
+            let output = peer.command_of(Tool::Script, &first).output().await?;
+            ensure!(output.status.success(), "the script, which needs bash and curl, failed: {output:?}");
         }
         Ok(peer)
     }
 
     /// Writes the scripts, their lists of hosts, and a folder for each host.
     fn install(&self, release: &str) -> Result<()> {
-        let dir = self.stage.dir();
+        let dir = self.fixture.dir();
         for (name, text) in FILES {
             fs::write(dir.join(name), text)?;
             fs::set_permissions(dir.join(name), fs::Permissions::from_mode(0o755))?;
         }
         let mut hosts = String::new();
         let mut inventory = "[web]\n".to_owned();
-        for agent in &self.stage.fleet.agents {
+        for agent in &self.fixture.fleet.agents {
             let host = &agent.host;
             let ip = agent.address.ip();
             let unit = dir.join(&agent.host);
@@ -94,38 +94,38 @@ impl Peer {
         Ok(fs::write(dir.join("inventory"), inventory)?)
     }
 
-    /// What rolls a release out, in a process group of its own.
+    /// The command that rolls out a release, in its own process group.
     pub(super) fn command(&self, release: &str) -> Command {
         self.command_of(self.tool, release)
     }
 
     fn command_of(&self, tool: Tool, release: &str) -> Command {
-        let dir = self.stage.dir();
-        let (mut command, words) = match tool {
+        let dir = self.fixture.dir();
+        let (mut command, arguments) = match tool {
             Tool::Deployinator => {
-                (self.stage.fleet.cli().into(), vec!["push", release, "--service", SERVICE, "--wait"])
+                (self.fixture.fleet.cli().into(), vec!["push", release, "--service", SERVICE, "--wait"])
             }
             Tool::Script => (Command::new("bash"), vec!["rollout.sh", release, "hosts"]),
             Tool::Ansible => (Command::new("ansible-playbook"), vec!["-i", "inventory", "rollout.yml"]),
         };
-        command.args(words).current_dir(dir).env("HOME", dir).env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
-        command.env("BALANCER", format!("{}/groups/{SERVICE}", self.stage.balancer.admin_url()));
+        command.args(arguments).current_dir(dir).env("HOME", dir).env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
+        command.env("BALANCER", format!("{}/groups/{SERVICE}", self.fixture.balancer.admin_url()));
         command.env("RELEASE", release).env("CTL", dir.join("ctl"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         command
     }
 
-    /// Hosts that are not in service.
+    /// The number of hosts out of service.
     pub(super) fn out(&self) -> usize {
-        let targets = self.stage.balancer.targets(SERVICE);
-        self.stage.fleet.agents.len()
+        let targets = self.fixture.balancer.targets(SERVICE);
+        self.fixture.fleet.agents.len()
             - targets.iter().filter(|target| target.state == TargetState::InService).count()
     }
 
-    /// The same after a while; none as soon as all are back.
-    pub(super) async fn out_after(&self, patience: Duration) -> usize {
+    /// Waits for all hosts to return to service. Returns how many are still out at the timeout.
+    pub(super) async fn out_after(&self, recovery_timeout: Duration) -> usize {
         let began = Instant::now();
-        while self.out() > 0 && began.elapsed() < patience {
+        while self.out() > 0 && began.elapsed() < recovery_timeout {
             sleep(Duration::from_millis(20)).await;
         }
         self.out()

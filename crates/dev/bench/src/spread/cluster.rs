@@ -1,4 +1,5 @@
-//! Agents with TLS, one in each host's namespace. This process is outside their network, so it uses the command line and their logs.
+//! Agents with TLS, one in each host's namespace. This process is outside their network, so it uses the command
+//! line and their logs.
 
 use std::{
     ffi::OsStr,
@@ -10,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use demo::{
-    fleet::{Agent, Fleet, SERVICE, Shape},
+    fleet::{Agent, Fleet, SERVICE, FleetOptions},
     programs::Programs,
     reaper,
 };
@@ -55,20 +56,20 @@ impl<'a> Cluster<'a> {
 
     /// `service` has further lines for the service's table.
     pub(super) async fn start_with(run: &Run, network: &'a Network, service: String) -> Result<Self> {
-        let shape = Shape {
+        let options = FleetOptions {
             hosts: network.hosts.len(),
             base_address: Some(CLIENT_ADDRESS),
             unprobed: true,
             agent: "log = \"info,host::driver=debug\"\nlog_format = \"json\"\n".into(),
             service,
-            ..Shape::default()
+            ..FleetOptions::default()
         };
         let dir = scratch_dir(run)?;
         // The service may have its own account.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
-        let mut cluster = Self { fleet: Fleet::new(dir.path(), &shape, Programs::find()?)?, network, dir };
+        let mut cluster = Self { fleet: Fleet::new(dir.path(), &options, Programs::find()?)?, network, dir };
         for (agent, host) in cluster.fleet.agents.iter_mut().zip(&network.hosts) {
-            agent.under = host.prefix().into();
+            agent.wrapper = host.prefix().into();
             // A proxy of this machine is not reachable from the namespace.
             agent.environment.extend(["NO_PROXY", "no_proxy"].map(|name| (name.into(), "*".into())));
         }

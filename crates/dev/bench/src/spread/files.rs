@@ -21,7 +21,7 @@ use super::{
 use crate::{
     Run,
     report::{Figure, Section, Table},
-    stage::since,
+    fixture::since,
     stats::median,
 };
 
@@ -142,7 +142,7 @@ async fn with_agents(run: &Run, network: &Network, root: &Path, files: usize, se
         let staged = cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
         for store in &stores {
             let is_done =
-                async || Ok(files + version <= fs::read_dir(store.join(".originals/files"))?.count());
+                async || Ok(fs::read_dir(store.join(".originals/files"))?.count() >= files + version);
             wait_until("the repair copies are made", is_done).await?;
         }
         anyhow::Ok((since(began, staged).as_secs_f64(), megabytes(&stores[HOSTS - 1]).await?))

@@ -204,7 +204,7 @@ async fn with_agents(
         let all = cluster.logged(STAGED)?.len() + HOSTS;
         let staged = async {
             cluster.push(archive).await?;
-            wait_until("all hosts have staged the image", async || Ok(all <= cluster.logged(STAGED)?.len()))
+            wait_until("all hosts have staged the image", async || Ok(cluster.logged(STAGED)?.len() >= all))
                 .await
         };
         costs.push(cost_of(network, staged).await?);

@@ -63,7 +63,8 @@ impl Network {
         for (number, node) in self.nodes() {
             // With segmentation offload, the counters would include only one header for many packets.
             node.run("ip", "link set eth0 gso_max_segs 1").await?;
-            // About 1,000 packets, as on a network card. Linux aborts a connection whose packets its own queue keeps dropping.
+            // About 1,000 packets, as on a network card. Linux aborts a connection whose packets its own queue
+            // keeps dropping.
             node.run("tc", &format!("qdisc add dev eth0 {tbf} limit 1500kb")).await?;
             self.bridge.run("tc", &format!("qdisc add dev port{number} {tbf} latency 30ms")).await?;
         }

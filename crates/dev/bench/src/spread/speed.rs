@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Run, archive,
     report::{Figure, Section, Table},
-    stage::since,
+    fixture::since,
     stats::median,
 };
 
@@ -146,7 +146,7 @@ impl Transfer {
             staged: since(began, staged),
             source_copies: copies.next().context("read the client's counter")?,
             host_copies: copies.collect(),
-            elections: cluster.logged(ELECTED)?.into_iter().filter(|at| began < *at).count(),
+            elections: cluster.logged(ELECTED)?.into_iter().filter(|at| *at > began).count(),
             interruptions: cluster.logged(INTERRUPTED)?.len(),
         })
     }

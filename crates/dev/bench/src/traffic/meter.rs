@@ -1,4 +1,4 @@
-//! Passes connections on, and counts what goes through: bytes, and HTTP/2 frames that carry a message.
+//! A TCP proxy that counts bytes and non-empty HTTP/2 DATA frames.
 
 use std::{
     net::SocketAddr,
@@ -15,14 +15,13 @@ use tokio::{
     task::JoinSet,
 };
 
-/// What a client says first on a connection; frames follow.
+/// The length of the HTTP/2 client preface, which precedes the frames.
 const PREFACE_BYTES: usize = 24;
-/// What each frame begins with.
+/// The length of a frame header.
 const HEADER_BYTES: usize = 9;
 /// The type of a frame that carries data.
 const DATA: u8 = 0;
 
-/// What went through.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Count {
     pub(super) bytes: f64,
@@ -34,7 +33,7 @@ impl Count {
         Self { bytes: self.bytes - before.bytes, messages: self.messages - before.messages }
     }
 
-    pub(super) fn by(self, divisor: f64) -> Self {
+    pub(super) fn divided_by(self, divisor: f64) -> Self {
         Self { bytes: self.bytes / divisor, messages: self.messages / divisor }
     }
 }
@@ -45,7 +44,7 @@ struct Totals {
     messages: AtomicU64,
 }
 
-/// Counts all connections that pass it. Dropping it cuts them.
+/// Counts the traffic of all proxied connections. Dropping it closes them.
 #[derive(Debug, Default)]
 pub(super) struct Meter {
     totals: Arc<Totals>,
@@ -53,7 +52,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Passes on what arrives at `from` to `to`.
+    /// Proxies connections from `from` to `to`.
     pub(super) async fn watch(&self, from: SocketAddr, to: SocketAddr) -> Result<()> {
         let listener = TcpListener::bind(from).await.with_context(|| format!("listen on {from}"))?;
         let totals = self.totals.clone();
@@ -61,34 +60,34 @@ impl Meter {
         listening.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(pass(stream, to, totals.clone()));
+                connections.spawn(proxy(stream, to, totals.clone()));
                 while connections.try_join_next().is_some() {}
             }
         });
         Ok(())
     }
 
-    /// What went through until now.
+    /// The totals so far.
     #[allow(clippy::cast_precision_loss, reason = "no run sends that much")]
     pub(super) fn count(&self) -> Count {
         let Totals { bytes, messages } = &*self.totals;
-        let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
-        Count { bytes: of(bytes), messages: of(messages) }
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
+        Count { bytes: read(bytes), messages: read(messages) }
     }
 }
 
-async fn pass(caller: TcpStream, to: SocketAddr, totals: Arc<Totals>) {
-    // Nobody listens there yet: the caller sees its connection closed, and tries again.
-    let Ok(called) = TcpStream::connect(to).await else { return };
-    if caller.set_nodelay(true).is_err() || called.set_nodelay(true).is_err() {
+async fn proxy(client: TcpStream, to: SocketAddr, totals: Arc<Totals>) {
+    // If the agent is not listening yet, the client sees a closed connection and retries.
+    let Ok(server) = TcpStream::connect(to).await else { return };
+    if client.set_nodelay(true).is_err() || server.set_nodelay(true).is_err() {
         return;
     }
-    let (from_caller, to_caller) = caller.into_split();
-    let (from_called, to_called) = called.into_split();
-    // When one side has closed, so has the connection.
+    let (from_client, to_client) = client.into_split();
+    let (from_server, to_server) = server.into_split();
+    // Close both directions when either ends.
     tokio::select! {
-        () = copy(from_caller, to_called, Frames::after(PREFACE_BYTES), &totals) => (),
-        () = copy(from_called, to_caller, Frames::after(0), &totals) => (),
+        () = copy(from_client, to_server, Frames::after(PREFACE_BYTES), &totals) => (),
+        () = copy(from_server, to_client, Frames::after(0), &totals) => (),
     }
 }
 
@@ -121,12 +120,13 @@ impl Frames {
         Self { skip, header: Vec::with_capacity(HEADER_BYTES) }
     }
 
-    /// Frames that carry a message and whose header ends in `bytes`.
+    /// Counts the non-empty DATA frames whose header ends in `bytes`.
     fn messages(&mut self, mut bytes: &[u8]) -> u64 {
         let mut found = 0;
         while !bytes.is_empty() {
             let skipped = self.skip.min(bytes.len());
-            (self.skip, bytes) = (self.skip - skipped, &bytes[skipped..]);
+            self.skip -= skipped;
+            bytes = &bytes[skipped..];
             let taken = (HEADER_BYTES - self.header.len()).min(bytes.len());
             self.header.extend_from_slice(&bytes[..taken]);
             bytes = &bytes[taken..];
@@ -151,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_counted_however_the_bytes_are_cut() {
+    fn message_count_is_independent_of_chunk_size() {
         let stream =
             [vec![1; PREFACE_BYTES], frame(4, 18), frame(1, 30), frame(0, 200), frame(0, 0), frame(0, 5)]
                 .concat();
-        for cut in 1..stream.len() {
+        for chunk_size in 1..stream.len() {
             let mut frames = Frames::after(PREFACE_BYTES);
-            let found: u64 = stream.chunks(cut).map(|part| frames.messages(part)).sum();
-            assert_eq!(found, 2, "cut into pieces of {cut}");
+            let found: u64 = stream.chunks(chunk_size).map(|part| frames.messages(part)).sum();
+            assert_eq!(found, 2, "cut into pieces of {chunk_size}");
         }
     }
 }

@@ -11,7 +11,7 @@ pub struct Agent {
     /// The address that peers connect to: the listen address, or that of a proxy.
     pub advertised: SocketAddr,
     /// A wrapper command, such as `unshare` with its arguments. Usually empty.
-    pub under: Vec<String>,
+    pub wrapper: Vec<String>,
     /// Overrides the fleet's agent executable, for example with an earlier release.
     pub program: Option<PathBuf>,
     /// Additional environment variables.

@@ -24,7 +24,7 @@ impl Fleet {
     pub fn cli(&self) -> Command {
         let mut command = Command::new(&self.programs.cli);
         command.env("DEPLOYINATOR_AGENTS", self.addresses().join(","));
-        if !self.shape.plaintext {
+        if !self.options.plaintext {
             command.env("DEPLOYINATOR_TLS", self.dir.join(trust::PERSON));
         }
         command

@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use super::{AGENT_PORT, SERVICE, SERVICE_PORT, Shape};
+use super::{AGENT_PORT, SERVICE, SERVICE_PORT, FleetOptions};
 use crate::{
     cloud::{Account, TAG},
     trust::PERSON,
@@ -19,22 +19,22 @@ pub(super) fn text(
     advertised: SocketAddr,
     hosts: &[(String, SocketAddr)],
     expected: usize,
-    shape: &Shape,
+    options: &FleetOptions,
 ) -> String {
     let ip = advertised.ip();
-    if let Some(account) = &shape.account {
-        return in_cloud(state, tls, ip, account, expected, shape);
+    if let Some(account) = &options.account {
+        return in_cloud(state, tls, ip, account, expected, options);
     }
     let list: String = hosts
         .iter()
         .map(|(name, address)| format!("  {{ host = \"{name}\", address = \"{address}\" }},\n"))
         .collect();
-    let balancer = shape
+    let balancer = options
         .balancer
         .as_ref()
         .map(|url| format!("balancer = {{ kind = \"local\", url = \"{url}\" }}\n"))
         .unwrap_or_default();
-    let probe = if shape.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
+    let probe = if options.unprobed { "" } else { "probe = { kind = \"http\", path = \"/healthz\" }\n" };
     format!(
         "[agent]\nhost = \"{host}\"\nlisten = \"{ip}:{AGENT_PORT}\"\nadvertise = \"{advertised}\"\nstate_dir = \"{}\"\n{}\n\
          [cluster]\nname = \"demo\"\nbootstrap_expect = {expected}\n\n{}\
@@ -42,16 +42,16 @@ pub(super) fn text(
          [service.{SERVICE}]\nport = {SERVICE_PORT}\naddress = \"{ip}\"\n{probe}{balancer}\
          environment = {{ DEMO_BIND = \"{ip}\" }}\n{}{}",
         state.display(),
-        shape.agent,
-        transport(tls, shape),
-        shape.service,
-        shape.extra,
+        options.agent,
+        transport(tls, options),
+        options.service,
+        options.extra,
     )
 }
 
 /// The sections for TLS and roles.
-fn transport(tls: &Path, shape: &Shape) -> String {
-    if shape.plaintext {
+fn transport(tls: &Path, options: &FleetOptions) -> String {
+    if options.plaintext {
         return String::new();
     }
     format!("[transport]\ntls = \"{}\"\n\n[people.{PERSON}]\nrole = \"admin\"\n\n", tls.display())
@@ -64,7 +64,7 @@ fn in_cloud(
     ip: IpAddr,
     account: &Account,
     expected: usize,
-    shape: &Shape,
+    options: &FleetOptions,
 ) -> String {
     let (tag, value) = TAG;
     format!(
@@ -76,10 +76,10 @@ fn in_cloud(
          balancer = {{ kind = \"aws\", target_groups = [{{ arn = \"{}\" }}] }}\n\
          environment = {{ DEMO_BIND = \"{ip}\" }}\n{}{}",
         state.display(),
-        shape.agent,
-        transport(tls, shape),
+        options.agent,
+        transport(tls, options),
         account.group,
-        shape.service,
-        shape.extra,
+        options.service,
+        options.extra,
     )
 }

@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn only_tests_build_and_with_their_own_profile() {
+    fn rebuild_runs_only_for_tests_in_their_profile() {
         assert_eq!(options("/t/debug/deps/cluster-1").unwrap(), "--profile test --target-dir /t");
         assert_eq!(options("/t/release/deps/cluster-1").unwrap(), "--profile release --target-dir /t");
         assert_eq!(options("/t/debug/deployinator-bench"), None);

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_run_is_one_line() {
+    fn record_appends_one_line_per_run() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("runs");
         assert_eq!(runs(&file).unwrap(), 0);

@@ -146,7 +146,7 @@ async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = (
 
 #[tokio::main]
 async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
-    mark(arguments, Moment::Began)?;
+    mark(arguments, Moment::Started)?;
     // Install the handlers first, so that an early signal is handled too.
     let term = (!arguments.quirks.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -158,7 +158,7 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
         }
     };
     tokio::pin!(shutdown);
-    arguments.quirks.begin().context("begin what it was told to do")?;
+    arguments.quirks.begin().context("start the requested quirks")?;
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(arguments.start_ms)) => (),
         () = &mut shutdown => return Ok(()),
@@ -172,10 +172,10 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     let service = Service::start(Options { listen, release, host, healthy, fails_requests })
         .await
         .map_err(|error| anyhow::Error::new(error).context(format!("listen on {listen}")))?;
-    mark(arguments, Moment::Listens)?;
+    mark(arguments, Moment::Listening)?;
     println!("{} listens on {}", arguments.release, service.address());
     let service = run(&arguments.quirks, service, shutdown).await;
-    mark(arguments, Moment::Told)?;
+    mark(arguments, Moment::Signalled)?;
     println!("{} stops", arguments.release);
     quirks::notify("STOPPING=1");
     if let Some(service) = service {

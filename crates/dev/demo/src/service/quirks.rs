@@ -95,7 +95,7 @@ pub fn notify(message: &str) {
         UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)
     };
     if let Err(error) = send() {
-        eprintln!("say {message:?}: {error}");
+        eprintln!("send notification {message:?}: {error}");
     }
 }
 
@@ -111,7 +111,8 @@ fn spew(bytes: u64) {
         if output.write_all(line.as_bytes()).is_err() {
             return;
         }
-        (written, number) = (written + line.len() as u64, number + 1);
+        written += line.len() as u64;
+        number += 1;
     }
     // A failure means that the reader is gone.
     let _ = output.flush();

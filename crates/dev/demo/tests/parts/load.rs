@@ -44,7 +44,7 @@ impl Fleet {
         Target { host: HOSTS[index].parse().unwrap(), address: self.services[index].address() }
     }
 
-    async fn until(&self, index: usize, wanted: TargetHealth) {
+    async fn wait_for_health(&self, index: usize, wanted: TargetHealth) {
         let target = self.target(index);
         wait_for(&format!("{} to be {wanted:?}", target.host), || async {
             (self.client.health(&target).await.unwrap() == wanted).then_some(())
@@ -54,14 +54,14 @@ impl Fleet {
 
     async fn admit(&self, index: usize) {
         self.client.join(&self.target(index)).await.unwrap();
-        self.until(index, TargetHealth::InService).await;
+        self.wait_for_health(index, TargetHealth::InService).await;
     }
 
     /// Drains a host and replaces its release, as an agent does. The new one takes a new port, because another test may
     /// hold the old one by then.
     async fn change(&mut self, index: usize, release: &str) {
         self.client.leave(&self.target(index)).await.unwrap();
-        self.until(index, TargetHealth::Absent).await;
+        self.wait_for_health(index, TargetHealth::Absent).await;
         self.services.remove(index).stop(STOP_GRACE).await;
         self.services.insert(index, serve(release, HOSTS[index]).await);
         self.admit(index).await;
@@ -72,7 +72,7 @@ impl Fleet {
         let target = self.server.data_address();
         let options = LoadOptions { long_workers, long_ms: 200..=400, ..LoadOptions::new(target) };
         let load = Load::start(options);
-        grow(&load, 4).await;
+        wait_for_requests(&load, 4).await;
         load
     }
 }
@@ -85,9 +85,9 @@ async fn serve(release: &str, host: &str) -> Service {
 }
 
 /// Waits until `by` more long requests, and at least as many short ones, have finished.
-async fn grow(load: &Load, by: u64) {
+async fn wait_for_requests(load: &Load, by: u64) {
     let before = load.snapshot();
-    wait_for("the load to go on", || async {
+    wait_for("more requests to finish", || async {
         let Totals { requests, long_requests, uploads, .. } = load.snapshot();
         let all = requests - before.requests;
         let long = long_requests - before.long_requests;
@@ -98,18 +98,18 @@ async fn grow(load: &Load, by: u64) {
 }
 
 #[tokio::test]
-async fn a_fleet_that_is_rolled_well_fails_no_request() {
+async fn graceful_rollout_fails_no_requests() {
     let mut fleet = Fleet::start("r1").await;
     let load = fleet.load(4).await;
     for index in 0..HOSTS.len() {
         fleet.change(index, "r2").await;
     }
-    grow(&load, 4).await;
+    wait_for_requests(&load, 4).await;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(totals.releases["r1"] > 0 && totals.releases["r2"] > 0, "{totals:?}");
     assert!(totals.uploads > 0, "{totals:?}");
-    assert_eq!(totals.connections, 14, "callers keep their connections through a roll");
+    assert_eq!(totals.connections, 14, "clients keep their connections during a rollout");
     let counters = fleet.server.counters("web");
     assert_eq!((counters.requests, counters.failed()), (totals.requests, 0), "both sides count the same");
     assert_eq!((counters.in_service_min, counters.in_service), (2, 3));
@@ -117,23 +117,23 @@ async fn a_fleet_that_is_rolled_well_fails_no_request() {
 }
 
 #[tokio::test]
-async fn the_control_bites_without_a_drain() {
+async fn rollout_without_drain_fails_requests() {
     let mut fleet = Fleet::start("r1").await;
     fleet.server.set_faults(Faults { drain_off: true, ..Faults::default() });
     // Enough workers that every host always has a long request in flight.
     let load = fleet.load(24).await;
     for index in 0..HOSTS.len() {
-        grow(&load, 2).await;
+        wait_for_requests(&load, 2).await;
         fleet.change(index, "r2").await;
     }
     let totals = load.stop().await;
-    assert!(totals.failed > 0, "nobody noticed: {totals:?}");
+    assert!(totals.failed > 0, "no failure was detected: {totals:?}");
     assert_eq!(totals.failed, totals.reasons.values().sum::<u64>() + totals.other_reasons);
     fleet.server.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_host_that_is_killed_shows() {
+async fn killed_host_causes_failed_requests() {
     let mut fleet = Fleet::start("r1").await;
     let load = fleet.load(4).await;
     drop(fleet.services.remove(0));
@@ -167,7 +167,7 @@ async fn closing_server(bad: u32) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_too_old_gets_no_more_requests() {
+async fn connection_is_not_reused_after_max_age() {
     let service = serve("r1", "h1").await;
     let options = LoadOptions {
         short_workers: 1,
@@ -185,7 +185,7 @@ async fn a_connection_that_is_too_old_gets_no_more_requests() {
 }
 
 #[tokio::test]
-async fn a_connection_closed_between_requests_is_no_failure_and_half_an_answer_is_one() {
+async fn truncated_response_fails_but_idle_close_does_not() {
     let address = closing_server(5).await;
     let think = Duration::from_millis(50);
     let load = Load::start(LoadOptions {
@@ -203,7 +203,7 @@ async fn a_connection_closed_between_requests_is_no_failure_and_half_an_answer_i
 }
 
 #[tokio::test]
-async fn a_target_that_is_not_there_is_a_failure() {
+async fn refused_connection_counts_as_failure() {
     // The socket refuses connections, and keeps other tests off its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();

@@ -35,13 +35,13 @@ async fn serve(command: &mut Command) -> (Child, SocketAddr) {
     let mut child = command.spawn().unwrap();
     let mut line = String::new();
     let reading = BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await;
-    assert!(reading.unwrap() > 0, "it ended before it listened");
+    assert!(reading.unwrap() > 0, "the service exited before listening");
     let address = line.trim().strip_prefix("r7 listens on ").unwrap().parse().unwrap();
     (child, address)
 }
 
 /// Sends a GET over a new connection, and returns once the response headers arrive.
-async fn begin(address: SocketAddr, path: &str) -> Response<Incoming> {
+async fn start_get(address: SocketAddr, path: &str) -> Response<Incoming> {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection);
@@ -56,7 +56,7 @@ async fn text(response: Response<Incoming>) -> Result<String, hyper::Error> {
 }
 
 async fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let response = begin(address, path).await;
+    let response = start_get(address, path).await;
     (response.status().as_u16(), text(response).await.unwrap())
 }
 
@@ -65,12 +65,12 @@ fn terminate(child: &Child) {
     kill_process(pid, Signal::TERM).unwrap();
 }
 
-async fn end(command: &mut Command) -> Output {
-    tokio::time::timeout(Duration::from_secs(30), command.output()).await.expect("it ends by itself").unwrap()
+async fn run_to_exit(command: &mut Command) -> Output {
+    tokio::time::timeout(Duration::from_secs(30), command.output()).await.expect("the process exits").unwrap()
 }
 
 #[tokio::test]
-async fn it_says_who_it_is() {
+async fn responses_report_release_and_host() {
     let (_child, address) = serve(&mut command()).await;
     assert_eq!(get(address, "/").await, (200, "r7 on h3\n".to_owned()));
     assert_eq!(get(address, "/healthz").await.0, 200);
@@ -80,55 +80,55 @@ async fn it_says_who_it_is() {
 }
 
 #[tokio::test]
-async fn it_finishes_what_is_in_flight_when_it_is_told_to_stop() {
+async fn sigterm_lets_in_flight_requests_finish() {
     let (mut child, address) = serve(&mut command()).await;
-    let slow = begin(address, "/slow?ms=1500").await;
+    let slow = start_get(address, "/slow?ms=1500").await;
     terminate(&child);
-    wait_for("it to accept no more", || async { TcpStream::connect(address).await.err() }).await;
-    assert!(child.try_wait().unwrap().is_none(), "it left its caller");
+    wait_for("the listener to close", || async { TcpStream::connect(address).await.err() }).await;
+    assert!(child.try_wait().unwrap().is_none(), "exited with a request in flight");
     assert_eq!(text(slow).await.unwrap(), "....r7 on h3\n");
     assert_eq!(child.wait().await.unwrap().code(), Some(0));
 }
 
 #[tokio::test]
-async fn it_does_not_wait_for_ever_for_a_caller() {
+async fn shutdown_aborts_requests_after_grace_period() {
     let (mut child, address) = serve(&mut command()).await;
-    let slow = begin(address, "/slow?ms=600000").await;
+    let slow = start_get(address, "/slow?ms=600000").await;
     terminate(&child);
-    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("it ends");
+    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("the process exits");
     assert_eq!(ended.unwrap().code(), Some(0));
-    assert!(text(slow).await.is_err(), "a broken answer looked whole");
+    assert!(text(slow).await.is_err(), "an aborted response looked complete");
 }
 
 #[tokio::test]
-async fn it_is_bad_as_told() {
+async fn bad_flag_fails_health_checks_or_exits() {
     let (_child, address) = serve(command().args(["--bad", "health"])).await;
     assert_eq!(get(address, "/healthz").await.0, 503);
     assert_eq!(get(address, "/").await.0, 200);
     let (_child, address) = serve(command().env("DEMO_UNHEALTHY", "1")).await;
     assert_eq!(get(address, "/healthz").await.0, 503);
-    let ended = end(command().args(["--bad", "exit", "--start-ms", "10"])).await;
+    let ended = run_to_exit(command().args(["--bad", "exit", "--start-ms", "10"])).await;
     assert_eq!(ended.status.code(), Some(1));
     assert_eq!(String::from_utf8_lossy(&ended.stderr), "demo-service: r7 was built to exit\n");
 }
 
 #[tokio::test]
-async fn it_stops_at_once_while_it_does_not_listen_yet() {
+async fn sigterm_during_startup_exits_immediately() {
     let mut child = command().args(["--start-ms", "600000"]).spawn().unwrap();
     let status = format!("/proc/{}/status", child.id().unwrap());
-    wait_for("it to have a handler for SIGTERM", || async {
+    wait_for("the SIGTERM handler", || async {
         let status = std::fs::read_to_string(&status).unwrap();
         let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:\t")).unwrap();
         (u64::from_str_radix(caught, 16).unwrap() & (1 << 14) != 0).then_some(())
     })
     .await;
     terminate(&child);
-    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("it ends");
+    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("the process exits");
     assert_eq!(ended.unwrap().code(), Some(0));
 }
 
 #[tokio::test]
-async fn a_migration_is_counted_whether_it_fails_or_not() {
+async fn migration_run_is_recorded_even_on_failure() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("runs");
     let migrate = |fail: &'static [&'static str]| {
@@ -136,23 +136,23 @@ async fn a_migration_is_counted_whether_it_fails_or_not() {
         command.args(["migrate", "--count-file"]).arg(&file).args(fail);
         command
     };
-    assert_eq!(end(&mut migrate(&[])).await.status.code(), Some(0));
-    let failed = end(&mut migrate(&["--fail"])).await;
+    assert_eq!(run_to_exit(&mut migrate(&[])).await.status.code(), Some(0));
+    let failed = run_to_exit(&mut migrate(&["--fail"])).await;
     assert_eq!(failed.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&failed.stderr).contains("migration of r7"), "{failed:?}");
-    assert_eq!(end(migrate(&[]).env("DEMO_MIGRATE_FAIL", "1")).await.status.code(), Some(1));
+    assert_eq!(run_to_exit(migrate(&[]).env("DEMO_MIGRATE_FAIL", "1")).await.status.code(), Some(1));
     assert_eq!(migrate::runs(&file).unwrap(), 3);
 }
 
 #[tokio::test]
-async fn it_closes_its_port_and_runs_on_if_it_is_told_so() {
+async fn close_flag_closes_port_without_exiting() {
     let (mut child, address) = serve(command().args(["--close-ms", "10"])).await;
     wait_for("the port to close", || async { TcpStream::connect(address).await.err().map(drop) }).await;
     assert_eq!(child.try_wait().unwrap(), None);
 }
 
 #[tokio::test]
-async fn it_heeds_no_sigterm_if_it_is_told_so() {
+async fn ignore_term_flag_survives_sigterm() {
     let (mut child, address) = serve(command().arg("--ignore-term")).await;
     terminate(&child);
     for _ in 0..10 {
@@ -184,23 +184,23 @@ impl Drop for Marked {
 }
 
 #[tokio::test]
-async fn it_goes_to_the_background_and_leaves_others_behind_if_it_is_told_so() {
+async fn fork_flag_daemonizes_with_grandchildren() {
     let host = format!("fork-{}", std::process::id());
     let marked = Marked(format!("DEPLOYINATOR_HOST={host}"));
     let mut command = command();
     command.env("DEPLOYINATOR_HOST", &host).env("PATH", std::env::var_os("PATH").unwrap());
     let mut child = command.args(["--fork", "--grandchildren", "2"]).spawn().unwrap();
-    let status = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("it ends").unwrap();
+    let status = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("the process exits").unwrap();
     assert_eq!(status.code(), Some(0));
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
     let address = line.trim().strip_prefix("r7 listens on ").unwrap().parse().unwrap();
     assert_eq!(get(address, "/").await, (200, format!("r7 on {host}\n")));
-    assert_eq!(marked.pids().len(), 3, "the service and two that it started");
+    assert_eq!(marked.pids().len(), 3, "the service and two descendants");
 }
 
 #[tokio::test]
-async fn it_writes_as_much_as_it_is_told_to_and_says_when_it_is_ready() {
+async fn service_floods_stdout_and_reports_readiness() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("notify");
     let socket = tokio::net::UnixDatagram::bind(&path).unwrap();
@@ -211,15 +211,15 @@ async fn it_writes_as_much_as_it_is_told_to_and_says_when_it_is_ready() {
     let reading = tokio::spawn(async move {
         let mut written = 0;
         while written < 100_000 {
-            written += lines.next_line().await.unwrap().expect("it writes on").len() + 1;
+            written += lines.next_line().await.unwrap().expect("more output").len() + 1;
         }
         lines
     });
     for wanted in ["STATUS=warming up", "READY=1\nSTATUS="] {
         let mut bytes = [0; 100];
-        let heard = tokio::time::timeout(Duration::from_secs(30), socket.recv(&mut bytes)).await;
-        assert_eq!(std::str::from_utf8(&bytes[..heard.expect("it speaks").unwrap()]).unwrap(), wanted);
+        let received = tokio::time::timeout(Duration::from_secs(30), socket.recv(&mut bytes)).await;
+        assert_eq!(std::str::from_utf8(&bytes[..received.expect("a notification").unwrap()]).unwrap(), wanted);
     }
     let read = tokio::time::timeout(Duration::from_secs(30), reading).await;
-    drop(read.expect("it writes so much").unwrap());
+    drop(read.expect("all requested output").unwrap());
 }

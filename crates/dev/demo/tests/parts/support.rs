@@ -4,11 +4,11 @@ use std::{future::Future, time::Duration};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Polls until `look` returns a value. Panics with `what` on timeout.
-pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, look: impl Fn() -> F) -> T {
+/// Polls until `check` returns a value. Panics with `what` on timeout.
+pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, check: impl Fn() -> F) -> T {
     let poll = async {
         loop {
-            if let Some(found) = look().await {
+            if let Some(found) = check().await {
                 return found;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

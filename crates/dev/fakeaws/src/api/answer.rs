@@ -1,4 +1,4 @@
-//! How an answer looks, whole or broken.
+//! Builds API responses: successful ones, errors and injected faults.
 
 use std::{
     pin::Pin,
@@ -14,17 +14,17 @@ use hyper::{
 use localbalancer::proxy::ResponseBody;
 
 use super::{Call, Service, caller::Caller};
-use crate::{refusal::Refusal, wire::FaultKind, xml::Xml};
+use crate::{api_error::ApiError, wire::FaultKind, xml::Xml};
 
-/// The request id in all answers: nobody asks about it.
+/// All responses share one request id, because no client checks it.
 pub(super) const REQUEST_ID: &str = "00000000-0000-4000-8000-000000000000";
 
-/// There is no answer: the connection is closed.
+/// Closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
-#[error("no answer, on demand")]
-pub(crate) struct Silent;
+#[error("connection closed by an injected fault")]
+pub(crate) struct CloseConnection;
 
-/// An answer before it is sent.
+/// A buffered response.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) status: StatusCode,
@@ -39,7 +39,7 @@ impl Reply {
         Self { status: StatusCode::OK, content_type: "text/xml;charset=UTF-8", headers: Vec::new(), body }
     }
 
-    /// The answer to an EC2 action.
+    /// The response to an EC2 action.
     pub(crate) fn ec2(action: &str, inner: impl FnOnce(&mut Xml)) -> Self {
         let root = format!("{action}Response");
         Self::xml(Xml::document(&root, "http://ec2.amazonaws.com/doc/2016-11-15/", |xml| {
@@ -48,7 +48,7 @@ impl Reply {
         }))
     }
 
-    /// The answer to an action of the other Query APIs.
+    /// The response to an action of the other Query APIs.
     pub(crate) fn query(namespace: &str, action: &str, inner: impl FnOnce(&mut Xml)) -> Self {
         Self::xml(Xml::document(&format!("{action}Response"), namespace, |xml| {
             xml.node(&format!("{action}Result"), inner);
@@ -56,18 +56,18 @@ impl Reply {
         }))
     }
 
-    /// An error, as the service puts it.
-    pub(crate) fn refusal(service: Service, refusal: &Refusal) -> Self {
-        let words = |xml: &mut Xml| {
-            xml.leaf("Code", refusal.code);
-            xml.leaf("Message", &refusal.message);
+    /// An error in the service's format.
+    pub(crate) fn api_error(service: Service, api_error: &ApiError) -> Self {
+        let details = |xml: &mut Xml| {
+            xml.leaf("Code", api_error.code);
+            xml.leaf("Message", &api_error.message);
         };
         let document = match service {
             Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
-                return super::secrets::refusal(refusal);
+                return super::secrets::api_error(api_error);
             }
             Service::Ec2 => Xml::document("Response", "", |xml| {
-                xml.node("Errors", |xml| xml.node("Error", words));
+                xml.node("Errors", |xml| xml.node("Error", details));
                 xml.leaf("RequestID", REQUEST_ID);
             }),
             Service::Elb | Service::Scaling | Service::Sts => {
@@ -78,34 +78,34 @@ impl Reply {
                 };
                 Xml::document("ErrorResponse", namespace, |xml| {
                     xml.node("Error", |xml| {
-                        xml.leaf("Type", refusal.fault());
-                        words(xml);
+                        xml.leaf("Type", api_error.fault());
+                        details(xml);
                     });
                     xml.leaf("RequestId", REQUEST_ID);
                 })
             }
             Service::S3 => Xml::document("Error", "", |xml| {
-                words(xml);
+                details(xml);
                 xml.leaf("RequestId", REQUEST_ID);
             }),
         };
-        Self { status: refusal.status, ..Self::xml(document) }
+        Self { status: api_error.status, ..Self::xml(document) }
     }
 
-    /// The same without the declaration of XML, which STS does not send.
-    pub(super) fn bare(self) -> Self {
+    /// Removes the XML declaration, which STS does not send.
+    pub(super) fn without_declaration(self) -> Self {
         let end = self.body.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         Self { content_type: "text/xml", body: self.body.slice(end..), ..self }
     }
 
-    pub(crate) fn whole(self) -> Response<ResponseBody> {
+    pub(crate) fn into_response(self) -> Response<ResponseBody> {
         let body = Full::new(self.body.clone()).map_err(|never| match never {});
         self.with(body.boxed_unsync())
     }
 
-    /// An answer that says how long it is, and ends before.
-    pub(crate) fn cut(self) -> Response<ResponseBody> {
-        let body = Half { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
+    /// A response whose body is shorter than its declared length.
+    pub(crate) fn into_truncated_response(self) -> Response<ResponseBody> {
+        let body = TruncatedBody { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
         self.with(body.boxed_unsync())
     }
 
@@ -122,10 +122,10 @@ impl Reply {
     }
 }
 
-/// The answer of a fault that keeps the call from being carried out.
-pub(super) fn faulty(kind: FaultKind, call: &Call, caller: &Caller) -> Option<Reply> {
+/// The error response for a fault that rejects the call.
+pub(super) fn fault_reply(kind: FaultKind, call: &Call, caller: &Caller) -> Option<Reply> {
     let service = call.service;
-    let refusal = match kind {
+    let api_error = match kind {
         FaultKind::Throttle => throttled(service),
         FaultKind::Error => {
             let code = if matches!(service, Service::Elb | Service::Scaling) {
@@ -134,12 +134,12 @@ pub(super) fn faulty(kind: FaultKind, call: &Call, caller: &Caller) -> Option<Re
                 "InternalError"
             };
             let text = "An internal error has occurred";
-            Refusal::with_status(StatusCode::INTERNAL_SERVER_ERROR, code, text)
+            ApiError::with_status(StatusCode::INTERNAL_SERVER_ERROR, code, text)
         }
         FaultKind::Unavailable => {
             let code = if service == Service::Ec2 { "Unavailable" } else { "ServiceUnavailable" };
             let text = "The service is unavailable. Please try again shortly.";
-            Refusal::with_status(StatusCode::SERVICE_UNAVAILABLE, code, text)
+            ApiError::with_status(StatusCode::SERVICE_UNAVAILABLE, code, text)
         }
         FaultKind::Html => {
             let page = "<html><head><title>502 Bad Gateway</title></head><body>Bad Gateway</body></html>";
@@ -158,21 +158,21 @@ pub(super) fn faulty(kind: FaultKind, call: &Call, caller: &Caller) -> Option<Re
         | FaultKind::LoseAnswer
         | FaultKind::Drop => return None,
     };
-    Some(call.refuse(&refusal))
+    Some(call.refuse(&api_error))
 }
 
-fn throttled(service: Service) -> Refusal {
+fn throttled(service: Service) -> ApiError {
     match service {
-        Service::Ec2 => Refusal::with_status(
+        Service::Ec2 => ApiError::with_status(
             StatusCode::SERVICE_UNAVAILABLE,
             "RequestLimitExceeded",
             "Request limit exceeded.",
         ),
-        Service::Elb | Service::Scaling | Service::Sts => Refusal::new("Throttling", "Rate exceeded"),
+        Service::Elb | Service::Scaling | Service::Sts => ApiError::new("Throttling", "Rate exceeded"),
         Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
-            Refusal::new("ThrottlingException", "Rate exceeded")
+            ApiError::new("ThrottlingException", "Rate exceeded")
         }
-        Service::S3 => Refusal::with_status(
+        Service::S3 => ApiError::with_status(
             StatusCode::SERVICE_UNAVAILABLE,
             "SlowDown",
             "Please reduce your request rate.",
@@ -180,21 +180,21 @@ fn throttled(service: Service) -> Refusal {
     }
 }
 
-pub(super) fn expired(service: Service) -> Refusal {
+pub(super) fn expired(service: Service) -> ApiError {
     let text = "The security token included in the request is expired";
     match service {
-        Service::Ec2 => Refusal::new("RequestExpired", "Request has expired."),
+        Service::Ec2 => ApiError::new("RequestExpired", "Request has expired."),
         Service::Elb | Service::Scaling | Service::Sts => {
-            Refusal::with_status(StatusCode::FORBIDDEN, "ExpiredToken", text)
+            ApiError::with_status(StatusCode::FORBIDDEN, "ExpiredToken", text)
         }
-        Service::S3 => Refusal::new("ExpiredToken", "The provided token has expired."),
+        Service::S3 => ApiError::new("ExpiredToken", "The provided token has expired."),
         Service::Ssm | Service::SecretsManager | Service::CloudWatch => {
-            Refusal::new("ExpiredTokenException", text)
+            ApiError::new("ExpiredTokenException", text)
         }
     }
 }
 
-pub(super) fn invalid(service: Service) -> Refusal {
+pub(super) fn invalid(service: Service) -> ApiError {
     let (code, text) = match service {
         Service::Ec2 => ("AuthFailure", "AWS was not able to validate the provided access credentials"),
         Service::Elb | Service::Scaling | Service::Sts => {
@@ -207,24 +207,24 @@ pub(super) fn invalid(service: Service) -> Refusal {
             ("UnrecognizedClientException", "The security token included in the request is invalid.")
         }
     };
-    Refusal::with_status(StatusCode::FORBIDDEN, code, text)
+    ApiError::with_status(StatusCode::FORBIDDEN, code, text)
 }
 
-pub(super) fn denied(call: &Call, caller: &Caller) -> Refusal {
+pub(super) fn denied(call: &Call, caller: &Caller) -> ApiError {
     let action = call.named();
-    let who = &caller.arn;
+    let user = &caller.arn;
     let (code, text) = match call.service {
         Service::Ec2 => (
             "UnauthorizedOperation",
             format!(
-                "You are not authorized to perform this operation. User: {who} is not authorized to perform: {action} \
+                "You are not authorized to perform this operation. User: {user} is not authorized to perform: {action} \
                  because no identity-based policy allows the {action} action"
             ),
         ),
         Service::Elb | Service::Scaling | Service::Sts => (
             "AccessDenied",
             format!(
-                "User: {who} is not authorized to perform: {action} because no identity-based policy allows the \
+                "User: {user} is not authorized to perform: {action} because no identity-based policy allows the \
                  {action} action"
             ),
         ),
@@ -232,20 +232,20 @@ pub(super) fn denied(call: &Call, caller: &Caller) -> Refusal {
         Service::Ssm | Service::SecretsManager | Service::CloudWatch => (
             "AccessDeniedException",
             format!(
-                "User: {who} is not authorized to perform: {action} because no identity-based policy allows it"
+                "User: {user} is not authorized to perform: {action} because no identity-based policy allows it"
             ),
         ),
     };
-    Refusal::with_status(StatusCode::FORBIDDEN, code, text)
+    ApiError::with_status(StatusCode::FORBIDDEN, code, text)
 }
 
-/// The first half of a body, and then nothing but the end of the connection.
-struct Half {
+/// Yields the first half of a body, then closes the connection.
+struct TruncatedBody {
     length: usize,
     left: Option<Bytes>,
 }
 
-impl Body for Half {
+impl Body for TruncatedBody {
     type Data = Bytes;
     type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -255,7 +255,7 @@ impl Body for Half {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         Poll::Ready(Some(match self.left.take() {
             Some(half) => Ok(Frame::data(half)),
-            None => Err(Box::new(Silent)),
+            None => Err(Box::new(CloseConnection)),
         }))
     }
 

@@ -1,38 +1,37 @@
-//! Who calls: told by the access key in the request, as its signature names it.
+//! Identifies the caller by the access key in the request's signature.
 
 use std::net::SocketAddr;
 
 use hyper::StatusCode;
 
 use super::{Call, Service, answer, signature};
-use crate::{keys::Key, refusal::Refusal, shared::Shared};
+use crate::{keys::Key, api_error::ApiError, shared::Shared};
 
-/// Whoever made a call.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    /// The instance whose role it has; else its access key; else its address.
+    /// The instance id for an instance role, otherwise the access key, otherwise the IP address.
     pub(crate) name: String,
     pub(crate) arn: String,
     state: State,
-    /// The key that it has, if it was handed out here.
+    /// The caller's key, if this server issued it.
     pub(super) key: Option<Key>,
     /// The region that the request was signed for.
     region: Option<String>,
-    ours: String,
+    server_region: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Anonymous,
-    /// With the key of a user, or one that was not handed out here: it may do everything.
+    /// A user's key, or one that this server did not issue. It has all permissions.
     Known,
-    /// With the key of a role.
+    /// A role's key.
     Role,
-    /// With a key of another account.
+    /// A key of another account.
     Foreign,
     Expired,
-    /// With the key of a role that is no more.
-    Gone,
+    /// The key of a deleted role.
+    RoleDeleted,
 }
 
 impl Caller {
@@ -42,51 +41,50 @@ impl Caller {
         let world = shared.lock();
         let settings = &world.cloud().settings;
         let account = &settings.account;
-        let ours = settings.region.clone();
+        let server_region = settings.region.clone();
         let Some((key, region)) = credential.as_deref().and_then(scope) else {
             let name = from.ip().to_string();
             let arn = "anonymous".to_owned();
-            return Self { name, arn, state: State::Anonymous, key: None, region: None, ours };
+            return Self { name, arn, state: State::Anonymous, key: None, region: None, server_region };
         };
         let region = Some(region.to_owned());
         let Some(known) = world.keys.get(key) else {
             let arn = format!("arn:aws:iam::{account}:user/{key}");
-            return Self { name: key.to_owned(), arn, state: State::Known, key: None, region, ours };
+            return Self { name: key.to_owned(), arn, state: State::Known, key: None, region, server_region };
         };
         let state = match &known.owner {
-            _ if world.keys.is_gone(known) => State::Gone,
+            _ if world.keys.is_gone(known) => State::RoleDeleted,
             _ if known.expires <= now => State::Expired,
             owner if owner.account != *account => State::Foreign,
             owner if owner.role.is_some() => State::Role,
             _ => State::Known,
         };
-        Self { name: known.caller.clone(), arn: known.arn(), state, key: Some(known.clone()), region, ours }
+        Self { name: known.caller.clone(), arn: known.arn(), state, key: Some(known.clone()), region, server_region }
     }
 
-    /// Whether what it may do depends on what roles are allowed.
+    /// Whether role permissions apply to the caller.
     pub(crate) fn has_role(&self) -> bool {
         self.state == State::Role
     }
 
-    /// Whether it is of another account than everything here.
+    /// Whether the caller belongs to another account.
     pub(crate) fn is_foreign(&self) -> bool {
         self.state == State::Foreign
     }
 
-    /// Whether its credentials were good once.
     pub(crate) fn has_expired(&self) -> bool {
         self.state == State::Expired
     }
 
-    /// Whether it may call at all. Objects are public to whoever comes without a name.
-    pub(crate) fn check(&self, service: Service) -> Result<(), Refusal> {
+    /// Authenticates the caller. S3 allows anonymous access.
+    pub(crate) fn check(&self, service: Service) -> Result<(), ApiError> {
         match (self.state, service) {
             (State::Expired, _) => return Err(answer::expired(service)),
-            (State::Gone, _) => return Err(answer::invalid(service)),
+            (State::RoleDeleted, _) => return Err(answer::invalid(service)),
             (State::Anonymous, Service::S3) => return Ok(()),
             (State::Anonymous, Service::Ec2) => {
                 let text = "AWS was not able to validate the provided access credentials";
-                return Err(Refusal::with_status(StatusCode::UNAUTHORIZED, "AuthFailure", text));
+                return Err(ApiError::with_status(StatusCode::UNAUTHORIZED, "AuthFailure", text));
             }
             (
                 State::Anonymous,
@@ -98,19 +96,19 @@ impl Caller {
                 | Service::CloudWatch,
             ) => {
                 let text = "Request is missing Authentication Token";
-                return Err(Refusal::with_status(StatusCode::FORBIDDEN, "MissingAuthenticationToken", text));
+                return Err(ApiError::with_status(StatusCode::FORBIDDEN, "MissingAuthenticationToken", text));
             }
             (State::Known | State::Role | State::Foreign, _) => (),
         }
-        // STS looks at the whole scope by itself.
+        // STS checks the whole credential scope itself.
         match &self.region {
-            Some(region) if *region != self.ours && service != Service::Sts => {
+            Some(region) if *region != self.server_region && service != Service::Sts => {
                 let text = format!(
                     "Credential should be scoped to a valid region: signed for {region}, this is {}.",
-                    self.ours
+                    self.server_region
                 );
                 let code = if service == Service::Ec2 { "AuthFailure" } else { "SignatureDoesNotMatch" };
-                Err(Refusal::with_status(StatusCode::FORBIDDEN, code, text))
+                Err(ApiError::with_status(StatusCode::FORBIDDEN, code, text))
             }
             _ => Ok(()),
         }
@@ -128,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_and_region_are_read_from_the_credential() {
+    fn scope_parses_key_and_region() {
         assert_eq!(scope("AKIDX/20261121/eu-central-1/ec2/aws4_request"), Some(("AKIDX", "eu-central-1")));
         assert_eq!(scope("AKIDX"), None);
     }

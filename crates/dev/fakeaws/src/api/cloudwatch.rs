@@ -1,11 +1,11 @@
-//! CloudWatch's `DescribeAlarms`. An alarm is an object in the bucket `MetricAlarm`, `CompositeAlarm` or `LogAlarm`, and
-//! the object's content is its state.
+//! CloudWatch's `DescribeAlarms`. An alarm is an object in the bucket `MetricAlarm`, `CompositeAlarm` or
+//! `LogAlarm`, and the object's content is its state.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Call, Reply, no_such_action, secrets::reply};
-use crate::{cloud::Cloud, refusal::Refusal};
+use crate::{cloud::Cloud, api_error::ApiError};
 
 const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 
@@ -16,18 +16,18 @@ struct DescribeAlarms {
     alarm_types: Option<Vec<String>>,
 }
 
-pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
+pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     if call.action != "DescribeAlarms" || call.header("content-type") != Some(CONTENT_TYPE) {
         return Err(no_such_action(call));
     }
     let request: DescribeAlarms = serde_json::from_slice(&call.body)
-        .map_err(|error| Refusal::new("SerializationException", format!("read the body: {error}")))?;
+        .map_err(|error| ApiError::new("SerializationException", format!("read the body: {error}")))?;
     let region = &cloud.settings.region;
     let account = &cloud.settings.account;
     let mut response = json!({ "MetricAlarms": [], "CompositeAlarms": [], "LogAlarms": [] });
     for kind in request.alarm_types.unwrap_or_else(|| vec!["MetricAlarm".to_owned()]) {
         let Some(list) = response.get_mut(format!("{kind}s")) else {
-            return Err(Refusal::new("ValidationError", format!("{kind} is not an alarm type")));
+            return Err(ApiError::new("ValidationError", format!("{kind} is not an alarm type")));
         };
         let alarms = request.alarm_names.iter().filter_map(|name| {
             let state = String::from_utf8_lossy(&cloud.objects.get(&kind, name).ok()?.bytes);

@@ -1,63 +1,63 @@
-//! EC2: which instances there are.
+//! EC2's `DescribeInstances`.
 
 use super::{Call, Reply, no_such_action};
 use crate::{
     cloud::{Cloud, Instance, Now, is_instance_id, malformed, unknown_instances},
     query::Params,
-    refusal::Refusal,
+    api_error::ApiError,
     time,
     wire::NewInstance,
     xml::Xml,
 };
 
-pub(super) fn execute(cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, Refusal> {
+pub(super) fn execute(cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, ApiError> {
     match call.action.as_str() {
         "DescribeInstances" => describe_instances(cloud, &call.params, now),
         _ => Err(no_such_action(call)),
     }
 }
 
-/// While a zone is out of order, EC2 fails unless all that it is asked for is named, and in other zones. So says the reference of its API, and not with which
-/// code.
-fn check_zones(cloud: &Cloud, params: &Params, now: Now) -> Result<(), Refusal> {
+/// During a zone outage, EC2 fails unless the request lists instance ids, all in other zones. The API reference
+/// documents this, but not the error code.
+fn check_zones(cloud: &Cloud, params: &Params, now: Now) -> Result<(), ApiError> {
     let ids = params.list("InstanceId");
-    let is_hit =
+    let is_affected =
         |instance: &Instance| cloud.disrupted.contains(&instance.zone) && ids.contains(&instance.id.as_str());
-    if cloud.disrupted.is_empty() || !ids.is_empty() && !cloud.listed(now).any(is_hit) {
+    if cloud.disrupted.is_empty() || !ids.is_empty() && !cloud.listed(now).any(is_affected) {
         return Ok(());
     }
     let text = "The service is unavailable. Please try again shortly.";
-    Err(Refusal::with_status(hyper::StatusCode::SERVICE_UNAVAILABLE, "Unavailable", text))
+    Err(ApiError::with_status(hyper::StatusCode::SERVICE_UNAVAILABLE, "Unavailable", text))
 }
 
-fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, Refusal> {
+fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiError> {
     check_zones(cloud, params, now)?;
     let filters = params.structures("Filter").iter().map(Filter::read).collect::<Result<Vec<_>, _>>()?;
     let (page, next) = page(cloud, params, now)?;
     if params.get("DryRun") == Some("true") {
         let text = "Request would have succeeded, but DryRun flag is set.";
-        return Err(Refusal::with_status(hyper::StatusCode::PRECONDITION_FAILED, "DryRunOperation", text));
+        return Err(ApiError::with_status(hyper::StatusCode::PRECONDITION_FAILED, "DryRunOperation", text));
     }
     // Filters come after pages, so that a page can be short or empty and yet not be the last one.
-    let found = page.into_iter().filter(|instance| filters.iter().all(|filter| filter.takes(instance, now)));
+    let found = page.into_iter().filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
     Ok(Reply::ec2("DescribeInstances", |xml| {
         xml.list("reservationSet", "item", found, |xml, instance| reservation(xml, cloud, instance, now));
         xml.maybe("nextToken", next);
     }))
 }
 
-/// The instances that are asked for, and the token for those after them.
+/// The requested page of instances, and the token of the next page.
 fn page<'a>(
     cloud: &'a Cloud,
     params: &Params,
     now: Now,
-) -> Result<(Vec<&'a Instance>, Option<String>), Refusal> {
+) -> Result<(Vec<&'a Instance>, Option<String>), ApiError> {
     let ids = params.list("InstanceId");
     let limit = params.number::<usize>("MaxResults")?;
     if !ids.is_empty() {
         if limit.is_some() {
             let text = "The parameter instancesSet cannot be used with the parameter maxResults";
-            return Err(Refusal::new("InvalidParameterCombination", text));
+            return Err(ApiError::new("InvalidParameterCombination", text));
         }
         if let Some(id) = ids.iter().find(|id| !is_instance_id(id)) {
             return Err(malformed(id));
@@ -76,7 +76,7 @@ fn page<'a>(
         let bound = if limit < 5 { "greater than 5" } else { "less than or equal to 1000" };
         let text =
             format!("Value ( {limit} ) for parameter maxResults is invalid. Expecting a value {bound}.");
-        return Err(Refusal::new("InvalidParameterValue", text));
+        return Err(ApiError::new("InvalidParameterValue", text));
     }
     let all: Vec<&Instance> = cloud.listed(now).collect();
     let from = match params.get("NextToken") {
@@ -85,7 +85,7 @@ fn page<'a>(
             let last = token.strip_prefix("after-").unwrap_or_default();
             1 + all.iter().position(|instance| instance.id == last).ok_or_else(|| {
                 let text = "The specified pagination token is not valid or is expired.";
-                Refusal::new("InvalidPaginationToken", text)
+                ApiError::new("InvalidPaginationToken", text)
             })?
         }
     };
@@ -96,13 +96,13 @@ fn page<'a>(
     Ok((page, next))
 }
 
-/// One filter. An instance passes that has one of the values.
+/// Matches instances that have any of the values.
 struct Filter {
-    of: Of,
+    field: Field,
     values: Vec<String>,
 }
 
-enum Of {
+enum Field {
     Tag(String),
     TagKey,
     Id,
@@ -114,60 +114,60 @@ enum Of {
 }
 
 impl Filter {
-    fn read(params: &Params) -> Result<Self, Refusal> {
+    fn read(params: &Params) -> Result<Self, ApiError> {
         let name = params.get("Name").unwrap_or_default();
-        let of = match (name, name.strip_prefix("tag:")) {
-            (_, Some(key)) => Of::Tag(key.to_owned()),
-            ("tag-key", _) => Of::TagKey,
-            ("instance-id", _) => Of::Id,
-            ("instance-state-name", _) => Of::StateName,
-            ("instance-state-code", _) => Of::StateCode,
-            ("availability-zone", _) => Of::Zone,
-            ("private-ip-address", _) => Of::PrivateAddress,
-            ("ip-address", _) => Of::PublicAddress,
+        let field = match (name, name.strip_prefix("tag:")) {
+            (_, Some(key)) => Field::Tag(key.to_owned()),
+            ("tag-key", _) => Field::TagKey,
+            ("instance-id", _) => Field::Id,
+            ("instance-state-name", _) => Field::StateName,
+            ("instance-state-code", _) => Field::StateCode,
+            ("availability-zone", _) => Field::Zone,
+            ("private-ip-address", _) => Field::PrivateAddress,
+            ("ip-address", _) => Field::PublicAddress,
             _ => {
                 let text = format!("The filter '{name}' is invalid");
-                return Err(Refusal::new("InvalidParameterValue", text));
+                return Err(ApiError::new("InvalidParameterValue", text));
             }
         };
         let values: Vec<String> = params.list("Value").into_iter().map(str::to_owned).collect();
         if values.is_empty() {
             let text = "The filter value cannot be empty: a filter has to have at least one value";
-            return Err(Refusal::new("InvalidParameterValue", format!("'{name}': {text}")));
+            return Err(ApiError::new("InvalidParameterValue", format!("'{name}': {text}")));
         }
-        Ok(Self { of, values })
+        Ok(Self { field, values })
     }
 
-    fn takes(&self, instance: &Instance, now: Now) -> bool {
+    fn matches(&self, instance: &Instance, now: Now) -> bool {
         let (code, state) = instance.state(now).named();
-        let made = &instance.made;
+        let spec = &instance.spec;
         let addresses = instance.addresses(now);
-        let own: Vec<String> = match &self.of {
-            Of::Tag(key) => made.tags.get(key).cloned().into_iter().collect(),
-            Of::TagKey => made.tags.keys().cloned().collect(),
-            Of::Id => vec![instance.id.clone()],
-            Of::StateName => vec![state.to_owned()],
-            Of::StateCode => vec![code.to_string()],
-            Of::Zone => vec![instance.zone.clone()],
-            Of::PrivateAddress => {
-                addresses.and_then(|own| own.private_ipv4).map(|ip| ip.to_string()).into_iter().collect()
+        let actual: Vec<String> = match &self.field {
+            Field::Tag(key) => spec.tags.get(key).cloned().into_iter().collect(),
+            Field::TagKey => spec.tags.keys().cloned().collect(),
+            Field::Id => vec![instance.id.clone()],
+            Field::StateName => vec![state.to_owned()],
+            Field::StateCode => vec![code.to_string()],
+            Field::Zone => vec![instance.zone.clone()],
+            Field::PrivateAddress => {
+                addresses.and_then(|actual| actual.private_ipv4).map(|ip| ip.to_string()).into_iter().collect()
             }
-            Of::PublicAddress => {
-                addresses.and_then(|own| own.public_ipv4).map(|ip| ip.to_string()).into_iter().collect()
+            Field::PublicAddress => {
+                addresses.and_then(|actual| actual.public_ipv4).map(|ip| ip.to_string()).into_iter().collect()
             }
         };
-        own.iter().any(|own| self.values.iter().any(|wanted| is_like(wanted.as_bytes(), own.as_bytes())))
+        actual.iter().any(|actual| self.values.iter().any(|wanted| glob_matches(wanted.as_bytes(), actual.as_bytes())))
     }
 }
 
-/// Whether a text is like a pattern, in which `*` is anything and `?` is one character.
-fn is_like(pattern: &[u8], text: &[u8]) -> bool {
+/// Matches a glob pattern, in which `*` is any text and `?` is one character.
+fn glob_matches(pattern: &[u8], text: &[u8]) -> bool {
     match (pattern, text) {
         ([], []) => true,
-        ([b'*', rest @ ..], _) => (0..=text.len()).any(|from| is_like(rest, &text[from..])),
-        ([b'\\', wanted, rest @ ..], [first, others @ ..]) => wanted == first && is_like(rest, others),
-        ([b'?', rest @ ..], [_, others @ ..]) => is_like(rest, others),
-        ([wanted, rest @ ..], [first, others @ ..]) => wanted == first && is_like(rest, others),
+        ([b'*', rest @ ..], _) => (0..=text.len()).any(|from| glob_matches(rest, &text[from..])),
+        ([b'\\', wanted, rest @ ..], [first, others @ ..]) => wanted == first && glob_matches(rest, others),
+        ([b'?', rest @ ..], [_, others @ ..]) => glob_matches(rest, others),
+        ([wanted, rest @ ..], [first, others @ ..]) => wanted == first && glob_matches(rest, others),
         _ => false,
     }
 }
@@ -188,8 +188,8 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
         xml.leaf("code", code);
         xml.leaf("name", name);
     });
-    let nothing = NewInstance::default();
-    let addresses = instance.addresses(now).unwrap_or(&nothing);
+    let no_addresses = NewInstance::default();
+    let addresses = instance.addresses(now).unwrap_or(&no_addresses);
     let host = addresses.private_ipv4.map(|ip| format!("ip-{}", ip.to_string().replace('.', "-")));
     xml.leaf(
         "privateDnsName",
@@ -224,8 +224,8 @@ fn describe(xml: &mut Xml, cloud: &Cloud, instance: &Instance, now: Now) {
     xml.leaf("rootDeviceType", "ebs");
     xml.leaf("virtualizationType", "hvm");
     xml.leaf("hypervisor", "xen");
-    if !instance.made.tags.is_empty() {
-        xml.list("tagSet", "item", &instance.made.tags, |xml, (key, value)| {
+    if !instance.spec.tags.is_empty() {
+        xml.list("tagSet", "item", &instance.spec.tags, |xml, (key, value)| {
             xml.leaf("key", key);
             xml.leaf("value", value);
         });
@@ -254,7 +254,7 @@ fn interface(xml: &mut Xml, addresses: &NewInstance, attached: &str) {
     });
 }
 
-/// The one VPC that there is.
+/// The only VPC.
 pub(super) const VPC: &str = "vpc-0123456789abcdef0";
 
 /// Each zone has one subnet.
@@ -267,8 +267,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_are_those_of_filters() {
-        for (pattern, text, like) in [
+    fn filter_patterns_support_wildcards_and_escapes() {
+        for (pattern, text, expected) in [
             ("prod", "prod", true),
             ("prod", "production", false),
             ("prod*", "production", true),
@@ -279,7 +279,7 @@ mod tests {
             ("a\\*", "ab", false),
             ("", "", true),
         ] {
-            assert_eq!(is_like(pattern.as_bytes(), text.as_bytes()), like, "{pattern} {text}");
+            assert_eq!(glob_matches(pattern.as_bytes(), text.as_bytes()), expected, "{pattern} {text}");
         }
     }
 }

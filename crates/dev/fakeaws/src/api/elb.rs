@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use super::{
     Call, Reply,
-    elb_views::{self as views, Told},
+    elb_views::{self as views, TargetDescription},
     no_such_action,
 };
 use crate::{
-    cloud::{Balancer, Cloud, Group, Listener, Now, Said, Target, TargetState, no_balancer, no_group},
+    cloud::{Balancer, Cloud, Group, Listener, Now, TargetAttributes, Target, TargetState, no_balancer, no_group},
     query::Params,
-    refusal::Refusal,
+    api_error::ApiError,
     shared::Shared,
 };
 
 pub(super) const NAMESPACE: &str = "http://elasticloadbalancing.amazonaws.com/doc/2015-12-01/";
 
-pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, Refusal> {
+pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now) -> Result<Reply, ApiError> {
     let params = &call.params;
     match call.action.as_str() {
         "DescribeLoadBalancers" => load_balancers(cloud, params),
@@ -24,23 +24,23 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
         "DescribeRules" => rules(cloud, params),
         "DescribeTargetGroups" => target_groups(cloud, params),
         "DescribeTargetGroupAttributes" => {
-            let group = cloud.group(params.need("TargetGroupArn")?)?;
+            let group = cloud.group(params.require("TargetGroupArn")?)?;
             Ok(Reply::query(NAMESPACE, &call.action, |xml| views::attributes(xml, cloud, group)))
         }
         "DescribeTargetHealth" => target_health(cloud, params, now),
         "RegisterTargets" => {
-            let arn = params.need("TargetGroupArn")?;
+            let arn = params.require("TargetGroupArn")?;
             let targets = targets(params)?;
-            let said: Vec<Said> = params.structures("Targets.member").iter().map(said).collect();
-            if cloud.group(arn)?.options.outside && said.iter().any(|said| said.zone.is_none()) {
-                return Err(Refusal::validation("You must specify an Availability Zone for IP targets"));
+            let attributes: Vec<TargetAttributes> = params.structures("Targets.member").iter().map(parse_attributes).collect();
+            if cloud.group(arn)?.options.outside && attributes.iter().any(|attributes| attributes.zone.is_none()) {
+                return Err(ApiError::validation("You must specify an Availability Zone for IP targets"));
             }
             shared.register(arn, &targets)?;
-            shared.change(|cloud, _| cloud.describe(arn, &targets, said))?;
+            shared.change(|cloud, _| cloud.describe(arn, &targets, attributes))?;
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
         }
         "DeregisterTargets" => {
-            let arn = params.need("TargetGroupArn")?;
+            let arn = params.require("TargetGroupArn")?;
             let targets = targets(params)?;
             shared.change(|cloud, now| cloud.deregister(arn, &targets, now))?;
             Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
@@ -49,65 +49,65 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
     }
 }
 
-/// The targets that a call names; at least one.
-fn targets(params: &Params) -> Result<Vec<(String, Option<u16>)>, Refusal> {
+/// Parses the call's targets. At least one is required.
+fn targets(params: &Params) -> Result<Vec<(String, Option<u16>)>, ApiError> {
     let named = params.structures("Targets.member");
     if named.is_empty() {
-        return Err(Refusal::validation("1 validation error detected: Value at 'targets' must not be null"));
+        return Err(ApiError::validation("1 validation error detected: Value at 'targets' must not be null"));
     }
     named.iter().map(target).collect()
 }
 
-fn target(params: &Params) -> Result<(String, Option<u16>), Refusal> {
+fn target(params: &Params) -> Result<(String, Option<u16>), ApiError> {
     let port = params.number::<u32>("Port")?.map(|port| {
         u16::try_from(port)
             .ok()
             .filter(|port| *port > 0)
-            .ok_or_else(|| Refusal::validation(format!("Port '{port}' must be between 1 and 65535")))
+            .ok_or_else(|| ApiError::validation(format!("Port '{port}' must be between 1 and 65535")))
     });
-    Ok((params.need("Id")?.to_owned(), port.transpose()?))
+    Ok((params.require("Id")?.to_owned(), port.transpose()?))
 }
 
-fn said(params: &Params) -> Said {
-    let of = |name| params.get(name).map(str::to_owned);
-    Said { zone: of("AvailabilityZone"), quic_server_id: of("QuicServerId") }
+fn parse_attributes(params: &Params) -> TargetAttributes {
+    let param = |name| params.get(name).map(str::to_owned);
+    TargetAttributes { zone: param("AvailabilityZone"), quic_server_id: param("QuicServerId") }
 }
 
-fn target_health(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, Refusal> {
-    let group = cloud.group(params.need("TargetGroupArn")?)?;
-    let asked = params.structures("Targets.member").iter().map(target).collect::<Result<Vec<_>, _>>()?;
-    let told: Vec<Told> = if asked.is_empty() {
+fn target_health(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiError> {
+    let group = cloud.group(params.require("TargetGroupArn")?)?;
+    let requested = params.structures("Targets.member").iter().map(target).collect::<Result<Vec<_>, _>>()?;
+    let described: Vec<TargetDescription> = if requested.is_empty() {
         let known = group.targets.iter().filter(|target| !target.is_gone(now));
-        known.map(|target| told(cloud, group, target, now)).collect()
+        known.map(|target| describe(cloud, group, target, now)).collect()
     } else {
-        asked.into_iter().map(|(id, port)| one(cloud, group, id, port, now)).collect()
+        requested.into_iter().map(|(id, port)| describe_by_id(cloud, group, id, port, now)).collect()
     };
     Ok(Reply::query(NAMESPACE, "DescribeTargetHealth", |xml| {
-        xml.list("TargetHealthDescriptions", "member", &told, |xml, told| views::health(xml, group, told));
+        xml.list("TargetHealthDescriptions", "member", &described, |xml, described| views::health(xml, group, described));
     }))
 }
 
-fn one(cloud: &Cloud, group: &Group, id: String, port: Option<u16>, now: Now) -> Told {
+fn describe_by_id(cloud: &Cloud, group: &Group, id: String, port: Option<u16>, now: Now) -> TargetDescription {
     let port = port.unwrap_or(group.options.port);
     match group.target(&id, port, now) {
-        Some(target) => told(cloud, group, target, now),
+        Some(target) => describe(cloud, group, target, now),
         None => {
-            Told { id, port, said: Said::default(), state: TargetState::NotRegistered, is_shifted: false }
+            TargetDescription { id, port, attributes: TargetAttributes::default(), state: TargetState::NotRegistered, is_shifted: false }
         }
     }
 }
 
-fn told(cloud: &Cloud, group: &Group, target: &Target, now: Now) -> Told {
-    Told {
+fn describe(cloud: &Cloud, group: &Group, target: &Target, now: Now) -> TargetDescription {
+    TargetDescription {
         id: target.id.clone(),
         port: target.port,
-        said: target.said.clone(),
+        attributes: target.attributes.clone(),
         state: cloud.state(group, target, now),
         is_shifted: cloud.is_shifted(group, target),
     }
 }
 
-fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
+fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let arns = params.list("TargetGroupArns.member");
     let names = params.list("Names.member");
     let balancer = params.get("LoadBalancerArn").map(|arn| cloud.balancer(arn)).transpose()?;
@@ -128,7 +128,7 @@ fn target_groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
     }))
 }
 
-fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
+fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let arns = params.list("LoadBalancerArns.member");
     let names = params.list("Names.member");
     arns.iter().try_for_each(|arn| cloud.balancer(arn).map(drop))?;
@@ -147,11 +147,11 @@ fn load_balancers(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
     }))
 }
 
-fn listeners(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
+fn listeners(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let arns = params.list("ListenerArns.member");
     let balancer = params.get("LoadBalancerArn").map(|arn| cloud.balancer(arn)).transpose()?;
     if balancer.is_none() && arns.is_empty() {
-        return Err(Refusal::validation("You must specify either listener ARNs or a load balancer ARN"));
+        return Err(ApiError::validation("You must specify either listener ARNs or a load balancer ARN"));
     }
     let found = cloud.listeners.iter().filter(|listener| {
         balancer.is_none_or(|balancer| listener.balancer == balancer.arn)
@@ -159,28 +159,28 @@ fn listeners(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
     });
     let found: Vec<&Listener> = found.collect();
     if found.len() < arns.len() {
-        return Err(Refusal::new("ListenerNotFound", "One or more listeners not found"));
+        return Err(ApiError::new("ListenerNotFound", "One or more listeners not found"));
     }
     Ok(Reply::query(NAMESPACE, "DescribeListeners", |xml| {
         xml.list("Listeners", "member", found, views::listener);
     }))
 }
 
-fn rules(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
-    let arn = params.need("ListenerArn")?;
+fn rules(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
+    let arn = params.require("ListenerArn")?;
     let listener = cloud.listeners.iter().find(|listener| listener.arn == arn);
     let listener =
-        listener.ok_or_else(|| Refusal::new("ListenerNotFound", "One or more listeners not found"))?;
+        listener.ok_or_else(|| ApiError::new("ListenerNotFound", "One or more listeners not found"))?;
     Ok(Reply::query(NAMESPACE, "DescribeRules", |xml| {
         xml.list("Rules", "member", [listener], views::default_rule);
     }))
 }
 
-/// The items from a marker on, at most as many as a page has, and the marker of the next page.
-fn page<'a, T>(items: &'a [T], params: &Params) -> Result<(&'a [T], Option<String>), Refusal> {
+/// The page that starts at the marker, and the marker of the next page.
+fn page<'a, T>(items: &'a [T], params: &Params) -> Result<(&'a [T], Option<String>), ApiError> {
     let size = params.number::<usize>("PageSize")?.unwrap_or(400);
     if !(1..=400).contains(&size) {
-        return Err(Refusal::validation(format!("PageSize '{size}' must be between 1 and 400")));
+        return Err(ApiError::validation(format!("PageSize '{size}' must be between 1 and 400")));
     }
     let from = params.number::<usize>("Marker")?.unwrap_or(0).min(items.len());
     let to = items.len().min(from + size);

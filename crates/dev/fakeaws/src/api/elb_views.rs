@@ -1,39 +1,39 @@
-//! How ELBv2 writes what it knows.
+//! Renders ELBv2 resources as XML.
 
 use super::ec2::{VPC, subnet};
 use crate::{
-    cloud::{Balancer, Cloud, Group, Listener, Said, TargetState},
+    cloud::{Balancer, Cloud, Group, Listener, TargetAttributes, TargetState},
     time,
     wire::{BalancerKind, CheckBy, GroupOptions, TargetType},
     xml::Xml,
 };
 
 /// A target and its health.
-pub(super) struct Told {
+pub(super) struct TargetDescription {
     pub(super) id: String,
     pub(super) port: u16,
-    pub(super) said: Said,
+    pub(super) attributes: TargetAttributes,
     pub(super) state: TargetState,
     /// A zonal shift keeps requests away.
     pub(super) is_shifted: bool,
 }
 
-pub(super) fn health(xml: &mut Xml, group: &Group, told: &Told) {
+pub(super) fn health(xml: &mut Xml, group: &Group, target: &TargetDescription) {
     xml.node("Target", |xml| {
-        xml.leaf("Id", &told.id);
-        xml.leaf("Port", told.port);
-        xml.maybe("AvailabilityZone", told.said.zone.as_ref());
-        xml.maybe("QuicServerId", told.said.quic_server_id.as_ref());
+        xml.leaf("Id", &target.id);
+        xml.leaf("Port", target.port);
+        xml.maybe("AvailabilityZone", target.attributes.zone.as_ref());
+        xml.maybe("QuicServerId", target.attributes.quic_server_id.as_ref());
     });
-    xml.leaf("HealthCheckPort", group.options.health_port.unwrap_or(told.port));
-    if told.is_shifted {
+    xml.leaf("HealthCheckPort", group.options.health_port.unwrap_or(target.port));
+    if target.is_shifted {
         xml.node("AdministrativeOverride", |xml| {
             xml.leaf("State", "zonal_shift_active");
             xml.leaf("Reason", "AdministrativeOverride.ZonalShiftActive");
             xml.leaf("Description", "Zonal shift is active for the target");
         });
     }
-    let (state, reason, description) = told.state.told();
+    let (state, reason, description) = target.state.api_fields();
     xml.node("TargetHealth", |xml| {
         xml.leaf("State", state);
         xml.maybe("Reason", reason);
@@ -87,7 +87,7 @@ fn codes(options: &GroupOptions) -> String {
     }
 }
 
-/// In whole seconds, as the API knows no parts of them: rounded up.
+/// Rounds up, because the API uses whole seconds.
 pub(super) fn seconds_at_least_one(time: std::time::Duration) -> u64 {
     time.as_millis().div_ceil(1000).max(1) as u64
 }

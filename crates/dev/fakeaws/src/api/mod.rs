@@ -1,9 +1,11 @@
-//! The APIs as the SDKs speak them: EC2, ELBv2, Auto Scaling and STS by the Query protocol, S3 by paths, secrets and alarms by JSON.
+//! The AWS APIs: EC2, ELBv2, Auto Scaling and STS over the Query protocol, path-style S3, and secrets and alarms
+//! over JSON.
 //!
-//! Promise: every answer comes from the one state, as it is or, on demand, as it was.
+//! Guarantees: every response comes from the shared state, or from a past snapshot if a fault requests that.
 //!
-//! The access key in a request names its caller. Its signature is verified by S3, if the key was handed out here, and always by STS.
-//! Absent on purpose: the others take every signature.
+//! The access key identifies the caller. STS always verifies signatures, and S3 does for keys that this server issued.
+//!
+//! Out of scope: signature verification in the other services.
 
 mod answer;
 mod caller;
@@ -29,11 +31,10 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, body::Incoming};
 use localbalancer::proxy::ResponseBody;
 
-pub(crate) use self::answer::{Reply, Silent};
+pub(crate) use self::answer::{Reply, CloseConnection};
 use self::caller::Caller;
-use crate::{query::Params, refusal::Refusal, shared::Shared, wire::FaultKind};
+use crate::{query::Params, api_error::ApiError, shared::Shared, wire::FaultKind};
 
-/// Longest request body.
 const BODY_LIMIT_BYTES: usize = 1024 * 1024;
 
 /// Which API a call is for.
@@ -65,15 +66,15 @@ impl Service {
     }
 }
 
-/// One call.
+/// A parsed API request.
 struct Call {
     service: Service,
-    /// What is to be done, without the service's prefix.
+    /// The action, without the service's prefix.
     action: String,
     params: Params,
     method: Method,
     path: String,
-    /// What the address has after its `?`, as it came.
+    /// The raw query string.
     query: String,
     headers: HeaderMap,
     body: Bytes,
@@ -89,24 +90,24 @@ impl Call {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// An error, as the service puts it.
-    fn refuse(&self, refusal: &Refusal) -> Reply {
+    /// An error in the service's format.
+    fn refuse(&self, api_error: &ApiError) -> Reply {
         match self.service {
-            Service::Sts => sts::refusal(self, refusal),
-            service => Reply::refusal(service, refusal),
+            Service::Sts => sts::api_error(self, api_error),
+            service => Reply::api_error(service, api_error),
         }
     }
 }
 
-/// Answers one request.
+/// Handles one request.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
     request: Request<Incoming>,
     from: SocketAddr,
-) -> Result<Response<ResponseBody>, Silent> {
+) -> Result<Response<ResponseBody>, CloseConnection> {
     let call = match read(request).await {
         Ok(call) => call,
-        Err(refusal) => return Ok(Reply::refusal(Service::Sts, &refusal).whole()),
+        Err(api_error) => return Ok(Reply::api_error(Service::Sts, &api_error).into_response()),
     };
     let caller = Caller::of(&shared, &call, from);
     let fault = shared.called(&call.named(), &caller.name, caller.has_expired());
@@ -116,36 +117,36 @@ pub(crate) async fn answer(
             Duration::ZERO
         }
         Some(FaultKind::Stale { ms }) => Duration::from_millis(ms),
-        Some(FaultKind::Drop) => return Err(Silent),
+        Some(FaultKind::Drop) => return Err(CloseConnection),
         _ => Duration::ZERO,
     };
-    if let Some(reply) = fault.and_then(|kind| answer::faulty(kind, &call, &caller)) {
-        return Ok(reply.whole());
+    if let Some(reply) = fault.and_then(|kind| answer::fault_reply(kind, &call, &caller)) {
+        return Ok(reply.into_response());
     }
-    let done = caller.check(call.service).and_then(|()| signed(&call, &caller));
-    let done = done.and_then(|()| may(&shared, &call, &caller));
-    let done = done.and_then(|()| execute(&shared, &call, &caller, ago));
-    let reply = done.unwrap_or_else(|refusal| call.refuse(&refusal));
+    let result = caller.check(call.service).and_then(|()| verify_signature(&call, &caller));
+    let result = result.and_then(|()| authorize(&shared, &call, &caller));
+    let result = result.and_then(|()| execute(&shared, &call, &caller, ago));
+    let reply = result.unwrap_or_else(|api_error| call.refuse(&api_error));
     match fault {
-        Some(FaultKind::LoseAnswer) => Err(Silent),
-        Some(FaultKind::CutAnswer) => Ok(reply.cut()),
-        _ => Ok(reply.whole()),
+        Some(FaultKind::LoseAnswer) => Err(CloseConnection),
+        Some(FaultKind::CutAnswer) => Ok(reply.into_truncated_response()),
+        _ => Ok(reply.into_response()),
     }
 }
 
-async fn read(request: Request<Incoming>) -> Result<Call, Refusal> {
+async fn read(request: Request<Incoming>) -> Result<Call, ApiError> {
     let (head, body) = request.into_parts();
     let path = head.uri.path().to_owned();
     let query = head.uri.query().unwrap_or_default().to_owned();
-    let asked = Params::parse(&query);
-    let unreadable = |error| Refusal::new("MalformedInput", format!("read the body: {error}"));
+    let query_params = Params::parse(&query);
+    let unreadable = |error| ApiError::new("MalformedInput", format!("read the body: {error}"));
     let body = Limited::new(body, BODY_LIMIT_BYTES).collect().await.map_err(unreadable)?.to_bytes();
     let method = head.method;
     let headers = head.headers;
-    if method != Method::POST && asked.get("Action").is_none() {
+    if method != Method::POST && query_params.get("Action").is_none() {
         let service = Service::S3;
         let action = s3::action(&method, &path).to_owned();
-        return Ok(Call { service, action, params: asked, method, path, query, headers, body });
+        return Ok(Call { service, action, params: query_params, method, path, query, headers, body });
     }
     let target = headers.get("x-amz-target").and_then(|value| value.to_str().ok());
     if let Some((service, action)) = target.and_then(secrets::action) {
@@ -153,7 +154,7 @@ async fn read(request: Request<Incoming>) -> Result<Call, Refusal> {
         return Ok(Call { service, action, params, method, path, query, headers, body });
     }
     let form = Params::parse(&String::from_utf8_lossy(&body));
-    let params = if form.get("Action").is_some() { form } else { asked };
+    let params = if form.get("Action").is_some() { form } else { query_params };
     let service = match params.get("Version") {
         Some("2016-11-15") => Service::Ec2,
         Some("2015-12-01") => Service::Elb,
@@ -161,30 +162,30 @@ async fn read(request: Request<Incoming>) -> Result<Call, Refusal> {
         Some("2011-06-15") => Service::Sts,
         version => {
             let text = format!("there is no API of version {version:?} here");
-            return Err(Refusal::new("NoSuchVersion", text));
+            return Err(ApiError::new("NoSuchVersion", text));
         }
     };
     let action = params.get("Action").unwrap_or_default().to_owned();
     Ok(Call { service, action, params, method, path, query, headers, body })
 }
 
-/// Whether whoever asks for an object has the secret of its key. Of keys that were not handed out here, none is known.
-fn signed(call: &Call, caller: &Caller) -> Result<(), Refusal> {
+/// Verifies the signature of an S3 request. Skips keys that this server did not issue, whose secrets are unknown.
+fn verify_signature(call: &Call, caller: &Caller) -> Result<(), ApiError> {
     if call.service != Service::S3 {
         return Ok(());
     }
-    // What is signed in parts cannot be verified.
-    s3::whole(call)?;
+    // Chunked signatures cannot be verified.
+    s3::reject_chunked(call)?;
     caller.key.as_ref().map_or(Ok(()), |key| signature::check(call, key, SystemTime::now()))
 }
 
-/// Whether the account's own roles are allowed this, and nobody of another one. Everybody may ask who he is.
-fn may(shared: &Shared, call: &Call, caller: &Caller) -> Result<(), Refusal> {
+/// Enforces role permissions and denies other accounts. STS is open to all callers.
+fn authorize(shared: &Shared, call: &Call, caller: &Caller) -> Result<(), ApiError> {
     let refused = caller.is_foreign() || caller.has_role() && !shared.is_allowed(&call.named());
     if refused && call.service != Service::Sts { Err(answer::denied(call, caller)) } else { Ok(()) }
 }
 
-fn execute(shared: &Arc<Shared>, call: &Call, caller: &Caller, ago: Duration) -> Result<Reply, Refusal> {
+fn execute(shared: &Arc<Shared>, call: &Call, caller: &Caller, ago: Duration) -> Result<Reply, ApiError> {
     let (cloud, now) = shared.as_of(ago);
     match call.service {
         Service::Ec2 => ec2::execute(&cloud, call, now),
@@ -197,8 +198,8 @@ fn execute(shared: &Arc<Shared>, call: &Call, caller: &Caller, ago: Duration) ->
     }
 }
 
-/// An action that this API has not, or that is not made here.
-fn no_such_action(call: &Call) -> Refusal {
+/// The error for an unknown or unimplemented action.
+fn no_such_action(call: &Call) -> ApiError {
     let text = format!("The action {} is not valid for this web service.", call.action);
-    Refusal::with_status(StatusCode::BAD_REQUEST, "InvalidAction", text)
+    ApiError::with_status(StatusCode::BAD_REQUEST, "InvalidAction", text)
 }

@@ -1,13 +1,13 @@
-//! S3: objects by path, as `/BUCKET/KEY`: read, whole or a part of them, and written whole.
+//! Path-style S3 (`/BUCKET/KEY`): full and ranged reads, and single-part writes.
 
 use std::ops::Range;
 
 use hyper::{Method, StatusCode};
 
 use super::{Call, Reply, no_such_action};
-use crate::{cloud::Cloud, query::decode, refusal::Refusal, shared::Shared, time};
+use crate::{cloud::Cloud, query::decode, api_error::ApiError, shared::Shared, time};
 
-/// What a request asks for.
+/// The name of a request's action.
 pub(super) fn action(method: &Method, path: &str) -> &'static str {
     let has_key = split(path).is_some_and(|(_, key)| !key.is_empty());
     match (method, has_key) {
@@ -22,7 +22,7 @@ fn split(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.split_once('/')
 }
 
-pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
+pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     let (true, Some((bucket, key))) = (call.action != "Other", split(&call.path)) else {
         return Err(no_such_action(call));
     };
@@ -30,27 +30,28 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
         return put(shared, call, bucket, &decode(key));
     }
     let object = cloud.objects.get(bucket, &decode(key))?;
-    let is_it = |name| call.header(name).map(|tag| tag == object.etag || tag == "*");
-    if is_it("if-match") == Some(false) {
+    let etag_matches = |name| call.header(name).map(|tag| tag == object.etag || tag == "*");
+    if etag_matches("if-match") == Some(false) {
         let text = "At least one of the pre-conditions you specified did not hold";
-        return Err(Refusal::with_status(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", text));
+        return Err(ApiError::with_status(StatusCode::PRECONDITION_FAILED, "PreconditionFailed", text));
     }
     let mut headers = vec![
         ("etag", object.etag.clone()),
         ("last-modified", time::http(cloud.began + object.changed)),
         ("accept-ranges", "bytes".to_owned()),
     ];
-    if is_it("if-none-match") == Some(true) {
+    if etag_matches("if-none-match") == Some(true) {
         let mut reply = Reply::xml(String::new());
-        (reply.status, reply.headers) = (StatusCode::NOT_MODIFIED, headers);
+        reply.status = StatusCode::NOT_MODIFIED;
+        reply.headers = headers;
         return Ok(reply);
     }
     let length = object.bytes.len();
-    let (status, body) = match call.header("range").and_then(|asked| part(asked, length)) {
+    let (status, body) = match call.header("range").and_then(|range| parse_range(range, length)) {
         None => (StatusCode::OK, object.bytes.clone()),
         Some(part) if part.is_empty() => {
             let text = "The requested range is not satisfiable";
-            return Err(Refusal::with_status(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange", text));
+            return Err(ApiError::with_status(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidRange", text));
         }
         Some(part) => {
             headers.push(("content-range", format!("bytes {}-{}/{length}", part.start, part.end - 1)));
@@ -65,8 +66,8 @@ pub(super) fn execute(shared: &Shared, cloud: &Cloud, call: &Call) -> Result<Rep
     Ok(Reply { status, content_type: "binary/octet-stream", headers, body })
 }
 
-/// Refuses a body in chunks, each with a header and maybe a signature of its own: it would be stored with them.
-pub(super) fn whole(call: &Call) -> Result<(), Refusal> {
+/// Rejects `aws-chunked` bodies, which would otherwise be stored with their chunk headers and signatures.
+pub(super) fn reject_chunked(call: &Call) -> Result<(), ApiError> {
     let mut encodings = call.header("content-encoding").unwrap_or_default().split(',');
     let is_framed = encodings.any(|encoding| encoding.trim().eq_ignore_ascii_case("aws-chunked"));
     let content = call.header("x-amz-content-sha256").unwrap_or_default();
@@ -74,22 +75,22 @@ pub(super) fn whole(call: &Call) -> Result<(), Refusal> {
         return Ok(());
     }
     let text = "A header you provided implies functionality that is not implemented";
-    Err(Refusal::with_status(StatusCode::NOT_IMPLEMENTED, "NotImplemented", text))
+    Err(ApiError::with_status(StatusCode::NOT_IMPLEMENTED, "NotImplemented", text))
 }
 
-/// Puts an object into a bucket that is there.
-fn put(shared: &Shared, call: &Call, bucket: &str, key: &str) -> Result<Reply, Refusal> {
+/// Stores an object in an existing bucket.
+fn put(shared: &Shared, call: &Call, bucket: &str, key: &str) -> Result<Reply, ApiError> {
     let etag = shared.change(|cloud, now| {
-        cloud.objects.need(bucket)?;
+        cloud.objects.require(bucket)?;
         Ok(cloud.objects.put(bucket, key, call.body.clone(), now).etag.clone())
     })?;
     Ok(Reply { headers: vec![("etag", etag)], ..Reply::xml(String::new()) })
 }
 
-/// The bytes that a `Range` asks for of so many, an empty part if there are none of them; nothing where all are sent, as for several parts
-/// at once and for what makes no sense.
-fn part(asked: &str, length: usize) -> Option<Range<usize>> {
-    let (first, last) = asked.strip_prefix("bytes=")?.split_once('-')?;
+/// Resolves a `Range` header against the object's length. An empty range is unsatisfiable. Returns `None`, meaning
+/// the whole object, for multiple ranges or an invalid header.
+fn parse_range(range: &str, length: usize) -> Option<Range<usize>> {
+    let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     if first.is_empty() {
         let count: usize = last.parse().ok()?;
         return Some(length.saturating_sub(count)..length);
@@ -104,8 +105,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_is_a_part_of_what_is_there() {
-        for (asked, found) in [
+    fn range_is_clamped_to_object_length() {
+        for (range, expected) in [
             ("bytes=0-", Some(0..10)),
             ("bytes=4-", Some(4..10)),
             ("bytes=4-6", Some(4..7)),
@@ -118,7 +119,7 @@ mod tests {
             ("bytes=0-1,4-6", None),
             ("lines=1-2", None),
         ] {
-            assert_eq!(part(asked, 10), found, "{asked}");
+            assert_eq!(parse_range(range, 10), expected, "{range}");
         }
     }
 }

@@ -6,46 +6,46 @@ use super::{Call, Reply, elb_views::seconds_at_least_one, no_such_action};
 use crate::{
     cloud::{Cloud, HookAnswer},
     query::Params,
-    refusal::Refusal,
+    api_error::ApiError,
     shared::Shared,
 };
 
 pub(super) const NAMESPACE: &str = "http://autoscaling.amazonaws.com/doc/2011-01-01/";
 
-pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
+pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     let params = &call.params;
     match call.action.as_str() {
         "DescribeAutoScalingGroups" => groups(cloud, params),
         "DescribeLifecycleHooks" => hooks(cloud, params),
         "RecordLifecycleActionHeartbeat" => answer(shared, call, HookAnswer::Heartbeat),
-        "CompleteLifecycleAction" => match params.need("LifecycleActionResult")? {
+        "CompleteLifecycleAction" => match params.require("LifecycleActionResult")? {
             "CONTINUE" => answer(shared, call, HookAnswer::Continue),
             "ABANDON" => answer(shared, call, HookAnswer::Abandon),
-            result => Err(Refusal::validation(format!("Invalid Lifecycle Action Result: {result}"))),
+            result => Err(ApiError::validation(format!("Invalid Lifecycle Action Result: {result}"))),
         },
         "TerminateInstanceInAutoScalingGroup" => terminate(shared, call),
         _ => Err(no_such_action(call)),
     }
 }
 
-fn answer(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, Refusal> {
-    let of = |name| call.params.need(name);
-    let group = of("AutoScalingGroupName")?;
-    let hook = of("LifecycleHookName")?;
-    let instance = of("InstanceId")?;
+fn answer(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, ApiError> {
+    let param = |name| call.params.require(name);
+    let group = param("AutoScalingGroupName")?;
+    let hook = param("LifecycleHookName")?;
+    let instance = param("InstanceId")?;
     shared.change(|cloud, now| cloud.answer_hook(group, hook, instance, answer, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
 }
 
-fn terminate(shared: &Arc<Shared>, call: &Call) -> Result<Reply, Refusal> {
-    let instance = call.params.need("InstanceId")?;
-    call.params.need("ShouldDecrementDesiredCapacity")?;
+fn terminate(shared: &Arc<Shared>, call: &Call) -> Result<Reply, ApiError> {
+    let instance = call.params.require("InstanceId")?;
+    call.params.require("ShouldDecrementDesiredCapacity")?;
     shared.change(|cloud, now| cloud.scale_in(instance, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
 }
 
-/// The groups that are named, or all of them. One that is not known is left out.
-fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
+/// Describes the named groups, or all of them. Unknown names are skipped.
+fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
     let names = params.list("AutoScalingGroupNames.member");
     let found = cloud.scaling.iter().filter(|group| names.is_empty() || names.contains(&group.name.as_str()));
     Ok(Reply::query(NAMESPACE, "DescribeAutoScalingGroups", |xml| {
@@ -61,8 +61,8 @@ fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
     }))
 }
 
-fn hooks(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
-    let group = cloud.scaling_group(params.need("AutoScalingGroupName")?)?;
+fn hooks(cloud: &Cloud, params: &Params) -> Result<Reply, ApiError> {
+    let group = cloud.scaling_group(params.require("AutoScalingGroupName")?)?;
     let launching = group.options.launch_hooks.iter().map(|it| (&it.name, "LAUNCHING", it.timeout, None));
     let terminating =
         group.options.hooks.iter().map(|it| (&it.name, "TERMINATING", it.timeout, it.notifies.as_ref()));

@@ -1,4 +1,4 @@
-//! Parameter Store and Secrets Manager, which speak JSON. What they keep is put as objects, in a bucket that is named as the service is: `ssm` or
+//! Parameter Store and Secrets Manager, which use JSON. Their values are stored as objects in the buckets `ssm` and
 //! `secretsmanager`.
 
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Call, Reply, Service, no_such_action};
-use crate::{cloud::Cloud, query::Params, refusal::Refusal};
+use crate::{cloud::Cloud, query::Params, api_error::ApiError};
 
 /// The service and the action of a `X-Amz-Target`.
 pub(super) fn action(target: &str) -> Option<(Service, String)> {
@@ -20,22 +20,22 @@ pub(super) fn action(target: &str) -> Option<(Service, String)> {
     Some((service, action.to_owned()))
 }
 
-/// The texts of a JSON body.
-pub(super) fn params(body: &[u8]) -> Result<Params, Refusal> {
-    let unreadable = |error| Refusal::new("SerializationException", format!("read the body: {error}"));
+/// The string fields of a JSON body.
+pub(super) fn params(body: &[u8]) -> Result<Params, ApiError> {
+    let unreadable = |error| ApiError::new("SerializationException", format!("read the body: {error}"));
     let fields: serde_json::Map<String, Value> = serde_json::from_slice(body).map_err(unreadable)?;
     Ok(fields.into_iter().filter_map(|(name, value)| Some((name, value.as_str()?.to_owned()))).collect())
 }
 
-pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
+pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, ApiError> {
     let bucket = call.service.prefix();
     let (id, missing) = match (call.service, call.action.as_str()) {
         (Service::Ssm, "GetParameter") => ("Name", "ParameterNotFound"),
         (Service::SecretsManager, "GetSecretValue") => ("SecretId", "ResourceNotFoundException"),
         _ => return Err(no_such_action(call)),
     };
-    let id = call.params.need(id)?;
-    let object = cloud.objects.get(bucket, id).map_err(|_| Refusal::new(missing, ""))?;
+    let id = call.params.require(id)?;
+    let object = cloud.objects.get(bucket, id).map_err(|_| ApiError::new(missing, ""))?;
     let text = String::from_utf8_lossy(&object.bytes);
     Ok(reply(&match call.service {
         Service::Ssm => json!({ "Parameter": { "Name": id, "Type": "SecureString", "Value": text } }),
@@ -52,8 +52,8 @@ pub(super) fn reply(body: &Value) -> Reply {
     }
 }
 
-/// An error, as both write it.
-pub(super) fn refusal(refusal: &Refusal) -> Reply {
-    let body = json!({ "__type": refusal.code, "message": refusal.message });
-    Reply { status: refusal.status, ..reply(&body) }
+/// An error in the JSON protocol's format.
+pub(super) fn api_error(api_error: &ApiError) -> Reply {
+    let body = json!({ "__type": api_error.code, "message": api_error.message });
+    Reply { status: api_error.status, ..reply(&body) }
 }

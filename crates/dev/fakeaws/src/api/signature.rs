@@ -1,6 +1,6 @@
-//! Whether a request was signed with the secret of its access key: AWS Signature Version 4, as S3 and STS have it.
+//! Verifies AWS Signature Version 4, as used by S3 and STS.
 //!
-//! Absent on purpose: bodies that are signed in parts, and objects whose address is signed in place of headers.
+//! Out of scope: chunked signatures and presigned S3 URLs.
 
 use std::{
     fmt::Write as _,
@@ -14,18 +14,18 @@ use super::{Call, Service};
 use crate::{
     keys::Key,
     query::{Params, decode, pairs},
-    refusal::Refusal,
+    api_error::ApiError,
     time,
 };
 
-/// How far the clock of a caller may be off.
+/// Maximum clock skew of a caller.
 pub(super) const SKEW: Duration = Duration::from_secs(15 * 60);
-/// What a caller of S3 writes that does not sign its body.
+/// The content hash of an S3 request with an unsigned body.
 const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
-/// The block of SHA-256, in bytes.
+/// The block size of SHA-256, in bytes.
 const BLOCK: usize = 64;
 
-/// What a request says of its signature.
+/// The signature fields of a request, not yet verified.
 pub(super) struct Claim {
     /// `KEY/DATE/REGION/SERVICE/aws4_request`
     pub(super) credential: String,
@@ -33,7 +33,7 @@ pub(super) struct Claim {
     headers: String,
     signature: String,
     pub(super) date: String,
-    /// The token of its session.
+    /// The session token.
     pub(super) token: Option<String>,
 }
 
@@ -54,13 +54,13 @@ impl Claim {
         self.headers.split(';').any(|signed| signed == header)
     }
 
-    /// Whether the call was signed so with this secret, for a region and a service on the day that it says.
-    pub(super) fn is_true(&self, call: &Call, region: &str, service: &str, secret: &str) -> bool {
+    /// Whether the signature is valid for this secret, region and service, on the claimed date.
+    pub(super) fn verify(&self, call: &Call, region: &str, service: &str, secret: &str) -> bool {
         signature(call, &self.headers, &self.date, [region, service], secret) == self.signature
     }
 }
 
-/// Part of what a request says of its signature: of its header, or else of its address.
+/// Reads a signature field from the `Authorization` header, or else from the query string.
 pub(super) fn part(call: &Call, name: &str) -> Option<String> {
     match call.headers.get(AUTHORIZATION) {
         Some(header) => {
@@ -72,42 +72,42 @@ pub(super) fn part(call: &Call, name: &str) -> Option<String> {
     }
 }
 
-/// Whether a call of S3 was signed with this key, now.
-pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), Refusal> {
-    let forbidden = |code, text: &str| Err(Refusal::with_status(StatusCode::FORBIDDEN, code, text));
+/// Verifies that an S3 request was recently signed with this key.
+pub(super) fn check(call: &Call, key: &Key, now: SystemTime) -> Result<(), ApiError> {
+    let forbidden = |code, text: &str| Err(ApiError::with_status(StatusCode::FORBIDDEN, code, text));
     if call.header("x-amz-security-token") != key.token().as_deref() {
-        return Err(Refusal::new("InvalidToken", "The provided token is malformed or otherwise invalid."));
+        return Err(ApiError::new("InvalidToken", "The provided token is malformed or otherwise invalid."));
     }
-    let Some(said) = call.header("x-amz-content-sha256") else {
+    let Some(claimed_hash) = call.header("x-amz-content-sha256") else {
         let text = "Missing required header for this request: x-amz-content-sha256";
-        return Err(Refusal::new("InvalidRequest", text));
+        return Err(ApiError::new("InvalidRequest", text));
     };
-    if said != content(call) {
+    if claimed_hash != payload_hash(call) {
         let text = "The provided 'x-amz-content-sha256' header does not match what was computed.";
-        return Err(Refusal::new("XAmzContentSHA256Mismatch", text));
+        return Err(ApiError::new("XAmzContentSHA256Mismatch", text));
     }
     let Some(claim) = Claim::of(call) else {
-        return Err(Refusal::new("AuthorizationHeaderMalformed", "The authorization header is malformed"));
+        return Err(ApiError::new("AuthorizationHeaderMalformed", "The authorization header is malformed"));
     };
     let mut needed = call.headers.keys().map(|name| name.as_str()).filter(|name| name.starts_with("x-amz-"));
     if !claim.signs("host") || !needed.all(|name| claim.signs(name)) {
         return forbidden("AccessDenied", "There were headers present in the request which were not signed");
     }
-    // Written so, the earlier moment is the smaller text.
-    if claim.date < time::basic(now - SKEW) || time::basic(now + SKEW) < claim.date {
+    // Timestamps in this format sort chronologically.
+    if claim.date < time::basic(now - SKEW) || claim.date > time::basic(now + SKEW) {
         let text = "The difference between the request time and the current time is too large.";
         return forbidden("RequestTimeTooSkewed", text);
     }
     let region = claim.credential.split('/').nth(2).unwrap_or_default();
-    if claim.is_true(call, region, "s3", &key.secret()) {
+    if claim.verify(call, region, "s3", &key.secret()) {
         return Ok(());
     }
     let text = "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
     forbidden("SignatureDoesNotMatch", text)
 }
 
-/// What is signed in place of the body.
-fn content(call: &Call) -> String {
+/// The payload hash that the signature covers.
+fn payload_hash(call: &Call) -> String {
     let is_unsigned = call.service == Service::S3 && call.header("x-amz-content-sha256") == Some(UNSIGNED);
     if is_unsigned { UNSIGNED.to_owned() } else { hex(&Sha256::digest(&call.body)) }
 }
@@ -115,7 +115,7 @@ fn content(call: &Call) -> String {
 /// The signature of a call with these headers, at this time, in a scope of region and service.
 pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2], secret: &str) -> String {
     let mut request = format!("{}\n{}\n", call.method, encode(&decode(&call.path), "/"));
-    // A signature in the address cannot sign itself.
+    // A presigned URL's signature does not cover itself.
     let is_signed = |name: &str| name != "X-Amz-Signature" || call.headers.contains_key(AUTHORIZATION);
     let mut query: Vec<String> = pairs(&call.query)
         .filter(|(name, _)| is_signed(name))
@@ -129,7 +129,7 @@ pub(super) fn signature(call: &Call, headers: &str, date: &str, scope: [&str; 2]
             values.map(|value| value.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         let _ = writeln!(request, "{name}:{}", values.join(","));
     }
-    let _ = write!(request, "\n{headers}\n{}", content(call));
+    let _ = write!(request, "\n{headers}\n{}", payload_hash(call));
 
     let scope = [date.get(..8).unwrap_or_default(), scope[0], scope[1], "aws4_request"];
     let key = scope.iter().fold(format!("AWS4{secret}").into_bytes(), |key, word| hmac(&key, word).to_vec());
@@ -157,11 +157,11 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Percent-encodes all but letters, digits, `-._~` and what else is to stay.
-fn encode(text: &str, stays: &str) -> String {
+/// Percent-encodes everything except letters, digits, `-._~` and the characters in `keep`.
+fn encode(text: &str, keep: &str) -> String {
     text.bytes().fold(String::new(), |mut encoded, byte| {
         let letter = char::from(byte);
-        if letter.is_ascii_alphanumeric() || "-._~".contains(letter) || stays.contains(letter) {
+        if letter.is_ascii_alphanumeric() || "-._~".contains(letter) || keep.contains(letter) {
             encoded.push(letter);
         } else {
             let _ = write!(encoded, "%{byte:02X}");

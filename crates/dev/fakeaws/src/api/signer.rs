@@ -1,4 +1,4 @@
-//! Signs requests, for those that have no SDK for it.
+//! Signs requests for tests that do not use an SDK.
 
 use std::time::SystemTime;
 
@@ -12,11 +12,11 @@ use super::{Call, Service, signature::signature};
 use crate::{query::Params, time, wire::AccessKey};
 
 impl AccessKey {
-    /// Signs a request as clients of AWS do, with all headers that it has by then. It is signed for one region and one service (`sts`),
-    /// and is good for 15 minutes before and after the moment that is given.
+    /// Signs a request and all its current headers, for one region and service (such as `sts`). The signature is valid
+    /// for 15 minutes before and after `at`.
     ///
     /// # Errors
-    /// When the key, the region or the service cannot be in a header.
+    /// The key, region or service is not a valid header value.
     pub fn sign(
         &self,
         request: &mut Request<Bytes>,
@@ -33,7 +33,7 @@ impl AccessKey {
         names.sort_unstable();
         let names = names.join(";");
         let call = Call {
-            // Only there can a body be left unsigned.
+            // Only S3 allows an unsigned body.
             service: if service == "s3" { Service::S3 } else { Service::Sts },
             action: String::new(),
             params: Params::default(),
@@ -45,9 +45,9 @@ impl AccessKey {
         };
         let signature = signature(&call, &names, &date, [region, service], &self.secret);
         let credential = format!("{}/{}/{region}/{service}/aws4_request", self.id, &date[..8]);
-        let said =
+        let authorization =
             format!("AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature}");
-        request.headers_mut().insert(AUTHORIZATION, said.parse()?);
+        request.headers_mut().insert(AUTHORIZATION, authorization.parse()?);
         Ok(())
     }
 }

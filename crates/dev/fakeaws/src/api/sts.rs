@@ -1,4 +1,4 @@
-//! STS: who the caller is. It believes signatures only, so that others can rely on its answers.
+//! STS's `GetCallerIdentity`. It always verifies the signature, so that it can be used for authentication.
 
 use std::time::SystemTime;
 
@@ -12,11 +12,11 @@ use super::{
     no_such_action,
     signature::{Claim, SKEW},
 };
-use crate::{cloud::Cloud, keys::Key, refusal::Refusal, time};
+use crate::{cloud::Cloud, keys::Key, api_error::ApiError, time};
 
 pub(super) const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
-pub(super) fn execute(cloud: &Cloud, call: &Call, caller: &Caller) -> Result<Reply, Refusal> {
+pub(super) fn execute(cloud: &Cloud, call: &Call, caller: &Caller) -> Result<Reply, ApiError> {
     let key = caller.key.as_ref().ok_or_else(|| answer::invalid(Service::Sts))?;
     check(call, key, &cloud.settings.region, SystemTime::now())?;
     if call.action != "GetCallerIdentity" {
@@ -36,16 +36,16 @@ pub(super) fn execute(cloud: &Cloud, call: &Call, caller: &Caller) -> Result<Rep
         xml.leaf("UserId", id);
         xml.leaf("Account", account);
     });
-    Ok(reply.bare())
+    Ok(reply.without_declaration())
 }
 
-/// An error, in the form that the caller wants.
-pub(super) fn refusal(call: &Call, refusal: &Refusal) -> Reply {
+/// An error in the format that the caller accepts.
+pub(super) fn api_error(call: &Call, api_error: &ApiError) -> Reply {
     if !wants_json(call) {
-        return Reply::refusal(Service::Sts, refusal).bare();
+        return Reply::api_error(Service::Sts, api_error).without_declaration();
     }
-    let error = json!({ "Code": refusal.code, "Message": refusal.message, "Type": refusal.fault() });
-    reply(refusal.status, &json!({ "Error": error, "RequestId": REQUEST_ID }))
+    let error = json!({ "Code": api_error.code, "Message": api_error.message, "Type": api_error.fault() });
+    reply(api_error.status, &json!({ "Error": error, "RequestId": REQUEST_ID }))
 }
 
 fn reply(status: StatusCode, body: &Value) -> Reply {
@@ -57,22 +57,22 @@ fn wants_json(call: &Call) -> bool {
     call.header("accept").is_some_and(|types| types.contains("application/json"))
 }
 
-/// Whether a call was signed with this key, for here and for now.
-fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), Refusal> {
+/// Verifies the signature's key, scope and time.
+fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), ApiError> {
     let Some(claim) = Claim::of(call) else {
         let text = "Authorization header requires 'Credential', 'SignedHeaders' and 'Signature' parameters.";
-        return Err(Refusal::new("IncompleteSignature", text));
+        return Err(ApiError::new("IncompleteSignature", text));
     };
     if claim.token != key.token() {
         return Err(answer::invalid(Service::Sts));
     }
-    // What else is signed is up to the caller, as with AWS: whoever relies on a header has to look whether it is.
+    // As on AWS, other headers need not be signed. A verifier that relies on one must check that it is.
     if !claim.signs("host") {
         return Err(mismatch("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization."));
     }
     check_time(&claim.date, now)?;
     check_scope(&claim, region)?;
-    if claim.is_true(call, region, "sts", &key.secret()) {
+    if claim.verify(call, region, "sts", &key.secret()) {
         return Ok(());
     }
     Err(mismatch(
@@ -81,7 +81,7 @@ fn check(call: &Call, key: &Key, region: &str, now: SystemTime) -> Result<(), Re
     ))
 }
 
-fn check_time(date: &str, now: SystemTime) -> Result<(), Refusal> {
+fn check_time(date: &str, now: SystemTime) -> Result<(), ApiError> {
     let fits = |(at, byte): (usize, u8)| match at {
         8 => byte == b'T',
         15 => byte == b'Z',
@@ -89,39 +89,41 @@ fn check_time(date: &str, now: SystemTime) -> Result<(), Refusal> {
     };
     if date.len() != 16 || !date.bytes().enumerate().all(fits) {
         let text = format!("Date must be in ISO-8601 'basic format'. Got '{date}'.");
-        return Err(Refusal::new("IncompleteSignature", text));
+        return Err(ApiError::new("IncompleteSignature", text));
     }
-    let (first, now, last) = (time::basic(now - SKEW), time::basic(now), time::basic(now + SKEW));
-    // Written so, the earlier moment is the smaller text.
+    let first = time::basic(now - SKEW);
+    let last = time::basic(now + SKEW);
+    let now = time::basic(now);
+    // Timestamps in this format sort chronologically.
     if date < first.as_str() {
         let text = format!("Signature expired: {date} is now earlier than {first} ({now} - 15 min.)");
         return Err(mismatch(text));
     }
-    if last.as_str() < date {
+    if date > last.as_str() {
         let text = format!("Signature not yet current: {date} is still later than {last} ({now} + 15 min.)");
         return Err(mismatch(text));
     }
     Ok(())
 }
 
-fn check_scope(claim: &Claim, region: &str) -> Result<(), Refusal> {
-    let mut said = claim.credential.splitn(5, '/').skip(1);
-    let of_day = "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.";
+fn check_scope(claim: &Claim, region: &str) -> Result<(), ApiError> {
+    let mut scope = claim.credential.splitn(5, '/').skip(1);
+    let wrong_date = "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.";
     for (expected, text) in [
-        (&claim.date[..8], of_day),
+        (&claim.date[..8], wrong_date),
         (region, "Credential should be scoped to a valid region."),
         ("sts", "Credential should be scoped to correct service: 'sts'."),
         ("aws4_request", "Credential should be scoped with a valid terminator: 'aws4_request'."),
     ] {
-        if said.next() != Some(expected) {
+        if scope.next() != Some(expected) {
             return Err(mismatch(text));
         }
     }
     Ok(())
 }
 
-fn mismatch(text: impl Into<String>) -> Refusal {
-    Refusal::with_status(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", text)
+fn mismatch(text: impl Into<String>) -> ApiError {
+    ApiError::with_status(StatusCode::FORBIDDEN, "SignatureDoesNotMatch", text)
 }
 
 #[cfg(test)]

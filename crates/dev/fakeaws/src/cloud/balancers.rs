@@ -7,7 +7,7 @@ use super::{
     groups::{check_arn, check_name},
 };
 use crate::{
-    refusal::Refusal,
+    api_error::ApiError,
     wire::{BalancerKind, NewBalancer},
 };
 
@@ -20,26 +20,25 @@ pub(crate) struct Balancer {
     pub(crate) idle_timeout: Duration,
 }
 
-/// How long a request may pass without a byte, unless it was said.
+/// The default idle timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Listener {
     pub(crate) arn: String,
     pub(crate) balancer: String,
-    /// Where it listens, once it does.
+    /// The bound address.
     pub(crate) address: SocketAddr,
     /// The ARN of the group that gets its requests.
     pub(crate) group: String,
 }
 
 impl Cloud {
-    /// Makes a load balancer.
-    pub(crate) fn make_balancer(&mut self, new: NewBalancer) -> Result<&Balancer, Refusal> {
+    pub(crate) fn make_balancer(&mut self, new: NewBalancer) -> Result<&Balancer, ApiError> {
         check_name("Load balancer", &new.name)?;
         if self.balancers.iter().any(|balancer| balancer.name == new.name) {
             let text = format!("A load balancer with the same name '{}' exists", new.name);
-            return Err(Refusal::new("DuplicateLoadBalancerName", text));
+            return Err(ApiError::new("DuplicateLoadBalancerName", text));
         }
         let digits = self.digits();
         let kind = match new.kind {
@@ -56,13 +55,13 @@ impl Cloud {
         Ok(&self.balancers[self.balancers.len() - 1])
     }
 
-    /// Makes a listener of the balancer with this name, for the group with this name.
+    /// Creates a listener. `balancer` and `group` are names.
     pub(crate) fn make_listener(
         &mut self,
         balancer: &str,
         address: SocketAddr,
         group: &str,
-    ) -> Result<Listener, Refusal> {
+    ) -> Result<Listener, ApiError> {
         let group = self.group_named(group)?.arn.clone();
         let found = self.balancers.iter().find(|known| known.name == balancer).ok_or_else(no_balancer)?;
         let balancer = found.arn.clone();
@@ -73,7 +72,7 @@ impl Cloud {
         Ok(listener)
     }
 
-    pub(crate) fn balancer(&self, arn: &str) -> Result<&Balancer, Refusal> {
+    pub(crate) fn balancer(&self, arn: &str) -> Result<&Balancer, ApiError> {
         check_arn(arn, ":loadbalancer/")?;
         self.balancers.iter().find(|balancer| balancer.arn == arn).ok_or_else(no_balancer)
     }
@@ -88,6 +87,6 @@ impl Cloud {
     }
 }
 
-pub(crate) fn no_balancer() -> Refusal {
-    Refusal::new("LoadBalancerNotFound", "One or more load balancers not found")
+pub(crate) fn no_balancer() -> ApiError {
+    ApiError::new("LoadBalancerNotFound", "One or more load balancers not found")
 }

@@ -1,4 +1,4 @@
-//! Target groups: who is registered, and who gets requests.
+//! Target groups: registration, health checks and routing.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -6,10 +6,10 @@ use std::{
 };
 
 use super::{
-    Cloud, Health, Member, Now, Said, Stay, Target, TargetState, instances::is_instance_id, targets::Failure,
+    Cloud, Health, Member, Now, TargetAttributes, RegistrationId, Target, TargetState, instances::is_instance_id, targets::Failure,
 };
 use crate::{
-    refusal::Refusal,
+    api_error::ApiError,
     wire::{CheckBy, GroupOptions, TargetType},
 };
 
@@ -21,14 +21,14 @@ pub(crate) struct Group {
     pub(crate) targets: Vec<Target>,
 }
 
-/// What a health checker is to do next.
+/// A health checker's next step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Plan {
-    /// The stay is over.
+    /// The registration has ended.
     End,
-    /// The first check is due after so long.
+    /// The first check is due after this delay.
     Wait(Duration),
-    /// There is nothing to check; ask again after so long.
+    /// There is nothing to check; poll again after this delay.
     Idle(Duration),
     Check(Check),
 }
@@ -45,7 +45,7 @@ pub(crate) struct Check {
 }
 
 impl Group {
-    /// Deregisters those that are to leave. Returns whether there were any.
+    /// Deregisters the matching targets. Returns whether there were any.
     pub(super) fn leave_where(&mut self, now: Now, leaves: impl Fn(&Target) -> bool) -> bool {
         let delay = self.options.deregistration_delay;
         let mut any = false;
@@ -56,7 +56,7 @@ impl Group {
         any
     }
 
-    /// Removes those whose delay is over.
+    /// Removes the targets whose deregistration delay has passed.
     pub(super) fn expire(&mut self, now: Now) -> Vec<Member> {
         self.targets.extract_if(.., |target| target.is_gone(now)).map(|target| target.member).collect()
     }
@@ -67,13 +67,12 @@ impl Group {
 }
 
 impl Cloud {
-    /// Makes a target group.
-    pub(crate) fn make_group(&mut self, name: &str, options: GroupOptions) -> Result<&mut Group, Refusal> {
+    pub(crate) fn make_group(&mut self, name: &str, options: GroupOptions) -> Result<&mut Group, ApiError> {
         check_name("Target group", name)?;
         if self.groups.iter().any(|group| group.name == name) {
             let text =
                 format!("A target group with the same name '{name}' exists, but with different settings");
-            return Err(Refusal::new("DuplicateTargetGroupName", text));
+            return Err(ApiError::new("DuplicateTargetGroupName", text));
         }
         let digits = self.digits();
         let arn = self.arn(&format!("targetgroup/{name}/{digits}"));
@@ -89,27 +88,27 @@ impl Cloud {
     }
 
     /// The group with this ARN.
-    pub(crate) fn group(&self, arn: &str) -> Result<&Group, Refusal> {
+    pub(crate) fn group(&self, arn: &str) -> Result<&Group, ApiError> {
         check_arn(arn, ":targetgroup/")?;
         self.groups.iter().find(|group| group.arn == arn).ok_or_else(no_group)
     }
 
-    pub(crate) fn group_mut(&mut self, arn: &str) -> Result<&mut Group, Refusal> {
+    pub(crate) fn group_mut(&mut self, arn: &str) -> Result<&mut Group, ApiError> {
         check_arn(arn, ":targetgroup/")?;
         self.groups.iter_mut().find(|group| group.arn == arn).ok_or_else(no_group)
     }
 
-    pub(crate) fn group_named(&self, name: &str) -> Result<&Group, Refusal> {
+    pub(crate) fn group_named(&self, name: &str) -> Result<&Group, ApiError> {
         self.groups.iter().find(|group| group.name == name).ok_or_else(no_group)
     }
 
-    /// Registers targets, all or none. Returns the stays whose health checks begin.
+    /// Registers all targets or none. Returns the new registrations, which need health checks.
     pub(crate) fn register(
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
         now: Now,
-    ) -> Result<Vec<Stay>, Refusal> {
+    ) -> Result<Vec<RegistrationId>, ApiError> {
         let group = self.group(arn)?;
         let kind = group.options.target_type;
         let port = group.options.port;
@@ -119,48 +118,48 @@ impl Cloud {
         }
         let numbers: Vec<u64> = targets.iter().map(|_| self.number()).collect();
         let group = self.group_mut(arn)?;
-        let mut stays = Vec::new();
-        for ((id, own), number) in targets.iter().zip(numbers) {
-            let port = own.unwrap_or(port);
+        let mut registrations = Vec::new();
+        for ((id, port_override), number) in targets.iter().zip(numbers) {
+            let port = port_override.unwrap_or(port);
             let known = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
             match known {
                 Some(target) if target.leaving.is_none() => continue,
-                Some(target) => target.begin(Stay(number), now),
+                Some(target) => target.begin(RegistrationId(number), now),
                 None => group.targets.push(Target::new(id, port, number, now)),
             }
-            stays.push(Stay(number));
+            registrations.push(RegistrationId(number));
         }
-        Ok(stays)
+        Ok(registrations)
     }
 
-    /// Takes note of what was said of targets that are registered.
+    /// Stores the optional attributes of registered targets.
     pub(crate) fn describe(
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
-        said: Vec<Said>,
-    ) -> Result<(), Refusal> {
+        attributes: Vec<TargetAttributes>,
+    ) -> Result<(), ApiError> {
         let group = self.group_mut(arn)?;
-        for ((id, own), said) in targets.iter().zip(said) {
-            let port = own.unwrap_or(group.options.port);
+        for ((id, port_override), attributes) in targets.iter().zip(attributes) {
+            let port = port_override.unwrap_or(group.options.port);
             let known = group.targets.iter_mut().find(|target| target.id == *id && target.port == port);
             if let Some(target) = known {
-                target.said = said;
+                target.attributes = attributes;
             }
         }
         Ok(())
     }
 
-    fn check_instances(&self, targets: &[(String, Option<u16>)], now: Now) -> Result<(), Refusal> {
+    fn check_instances(&self, targets: &[(String, Option<u16>)], now: Now) -> Result<(), ApiError> {
         if let Some((id, _)) = targets.iter().find(|(id, _)| !is_instance_id(id)) {
-            return Err(Refusal::validation(format!("Instance ID '{id}' is not valid")));
+            return Err(ApiError::validation(format!("Instance ID '{id}' is not valid")));
         }
         let named = |ids: Vec<&str>| format!("'{}'", ids.join("', '"));
         let ids = || targets.iter().map(|(id, _)| id.as_str());
         let unknown: Vec<&str> = ids().filter(|id| self.instance(id, now).is_err()).collect();
         if !unknown.is_empty() {
             let text = format!("The following targets are not valid instances: {}", named(unknown));
-            return Err(Refusal::new("InvalidTarget", text));
+            return Err(ApiError::new("InvalidTarget", text));
         }
         let is_down = |id: &&str| self.instance(id, now).is_ok_and(|instance| !instance.is_running(now));
         let down: Vec<&str> = ids().filter(is_down).collect();
@@ -169,34 +168,34 @@ impl Cloud {
                 "The following targets are not in a running state and cannot be registered: {}",
                 named(down)
             );
-            return Err(Refusal::new("InvalidTarget", text));
+            return Err(ApiError::new("InvalidTarget", text));
         }
         Ok(())
     }
 
-    /// Deregisters targets. What is not registered needs nothing, and is no error.
+    /// Deregisters targets. Unregistered ones are ignored.
     pub(crate) fn deregister(
         &mut self,
         arn: &str,
         targets: &[(String, Option<u16>)],
         now: Now,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let group = self.group_mut(arn)?;
         let port = group.options.port;
         group.leave_where(now, |target| {
-            targets.iter().any(|(id, own)| target.id == *id && target.port == own.unwrap_or(port))
+            targets.iter().any(|(id, port_override)| target.id == *id && target.port == port_override.unwrap_or(port))
         });
         Ok(())
     }
 
-    /// Takes a target out at once, as nobody can who uses the API. Returns it.
-    pub(crate) fn drop_target(&mut self, arn: &str, id: &str, port: u16) -> Result<Vec<Member>, Refusal> {
+    /// Removes a target without draining, which the AWS API cannot do, and returns it.
+    pub(crate) fn drop_target(&mut self, arn: &str, id: &str, port: u16) -> Result<Vec<Member>, ApiError> {
         let targets = &mut self.group_mut(arn)?.targets;
         let gone = targets.extract_if(.., |target| target.id == id && target.port == port);
         Ok(gone.map(|target| target.member).collect())
     }
 
-    /// A target's state as the API tells it.
+    /// A target's state as the API reports it.
     pub(crate) fn state(&self, group: &Group, target: &Target, now: Now) -> TargetState {
         if target.is_gone(now) {
             return TargetState::NotRegistered;
@@ -231,7 +230,7 @@ impl Cloud {
         self.balancers_of(group).any(|balancer| zone.is_none_or(|zone| balancer.zones.contains(zone)))
     }
 
-    /// Whether a zonal shift keeps requests away from the target, which is as healthy as ever.
+    /// Whether a zonal shift keeps requests away from the target. This does not affect its health.
     pub(crate) fn is_shifted(&self, group: &Group, target: &Target) -> bool {
         self.zone(target).is_some_and(|zone| group.options.shifted_zones.contains(zone))
     }
@@ -240,22 +239,22 @@ impl Cloud {
         self.instances.iter().find(|instance| instance.id == target.id).map(|instance| &instance.zone)
     }
 
-    /// Where a target's requests go.
+    /// The address to forward a target's requests to.
     pub(crate) fn address(&self, target: &Target) -> Option<SocketAddr> {
         let ip = match target.id.parse::<IpAddr>() {
             Ok(ip) => ip,
             Err(_) => {
                 let instance = self.instances.iter().find(|instance| instance.id == target.id)?;
-                instance.made.private_ipv4?.into()
+                instance.spec.private_ipv4?.into()
             }
         };
         Some(SocketAddr::new(ip, target.port))
     }
 
-    /// What the health checker of a stay is to do next.
-    pub(crate) fn plan(&self, arn: &str, stay: Stay, now: Now) -> Plan {
+    /// The next step of a registration's health checker.
+    pub(crate) fn plan(&self, arn: &str, registration_id: RegistrationId, now: Now) -> Plan {
         let found = self.group(arn).ok();
-        let found = found.and_then(|g| g.targets.iter().find(|t| t.stay == stay).map(|target| (g, target)));
+        let found = found.and_then(|g| g.targets.iter().find(|t| t.registration_id == registration_id).map(|target| (g, target)));
         let Some((group, target)) = found else { return Plan::End };
         let options = &group.options;
         match (self.state(group, target, now), self.address(target)) {
@@ -279,18 +278,18 @@ impl Cloud {
         }
     }
 
-    /// A health check of `stay` ended; or, with nothing, there is nothing to check, and it starts anew when there is.
-    /// Returns whether that changed anything.
+    /// Records a health check. `None` means that the target cannot be checked, and resets its health.
+    /// Returns whether the health changed.
     pub(crate) fn checked(
         &mut self,
         arn: &str,
-        stay: Stay,
+        registration_id: RegistrationId,
         outcome: Option<Result<(), Failure>>,
         now: Now,
     ) -> bool {
         let Ok(group) = self.group_mut(arn) else { return false };
         let thresholds = (group.options.healthy_threshold, group.options.unhealthy_threshold);
-        let Some(target) = group.targets.iter_mut().find(|target| target.stay == stay) else { return false };
+        let Some(target) = group.targets.iter_mut().find(|target| target.registration_id == registration_id) else { return false };
         match outcome {
             Some(outcome) => target.checked(outcome, thresholds, now),
             None if target.health == Health::Unchecked => {
@@ -298,14 +297,14 @@ impl Cloud {
                 false
             }
             None => {
-                target.begin(stay, now);
+                target.begin(registration_id, now);
                 true
             }
         }
     }
 
-    /// The targets that a request for this group may go to, and whether they are healthy: where none is, all
-    /// unhealthy ones get requests.
+    /// The targets that may receive a request, and whether they are healthy. Without healthy targets, the group fails
+    /// open to the unhealthy ones.
     pub(crate) fn routable(&self, arn: &str, now: Now) -> (Vec<(Member, SocketAddr)>, bool) {
         let Ok(group) = self.group(arn) else { return (Vec::new(), true) };
         let propagation = group.options.propagation;
@@ -330,16 +329,16 @@ impl Cloud {
     }
 }
 
-fn check_ips(targets: &[(String, Option<u16>)]) -> Result<(), Refusal> {
+fn check_ips(targets: &[(String, Option<u16>)]) -> Result<(), ApiError> {
     match targets.iter().find(|(id, _)| id.parse::<IpAddr>().is_err()) {
         Some((id, _)) => {
-            Err(Refusal::validation(format!("The IP address '{id}' is not a valid IPv4 address")))
+            Err(ApiError::validation(format!("The IP address '{id}' is not a valid IPv4 address")))
         }
         None => Ok(()),
     }
 }
 
-pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), Refusal> {
+pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), ApiError> {
     let ok = arn.starts_with("arn:aws") && arn.contains(":elasticloadbalancing:") && arn.contains(part);
     if ok {
         return Ok(());
@@ -349,15 +348,15 @@ pub(crate) fn check_arn(arn: &str, part: &str) -> Result<(), Refusal> {
         ":listener/" => "listener",
         _ => "load balancer",
     };
-    Err(Refusal::validation(format!("'{arn}' is not a valid {what} ARN")))
+    Err(ApiError::validation(format!("'{arn}' is not a valid {what} ARN")))
 }
 
-pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+pub(super) fn check_name(what: &str, name: &str) -> Result<(), ApiError> {
     let ok = matches!(name.len(), 1..=32) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
     let text = format!("{what} name '{name}' must be 1 to 32 letters, digits and hyphens");
-    if ok { Ok(()) } else { Err(Refusal::validation(text)) }
+    if ok { Ok(()) } else { Err(ApiError::validation(text)) }
 }
 
-pub(crate) fn no_group() -> Refusal {
-    Refusal::new("TargetGroupNotFound", "One or more target groups not found")
+pub(crate) fn no_group() -> ApiError {
+    ApiError::new("TargetGroupNotFound", "One or more target groups not found")
 }

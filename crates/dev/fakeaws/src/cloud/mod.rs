@@ -1,8 +1,7 @@
-//! The account: the one state behind all doors.
+//! The account's state, shared by all endpoints.
 //!
-//! Promise: pure. The time since the server's start is an argument. What only time changes (an instance that is
-//! pending, a target that drains) is computed on each question, so an old copy of the state can answer for its own
-//! time.
+//! Guarantees: no I/O and no clock; the time since the server's start is an argument. Time-dependent states, such as
+//! `pending` and `draining`, are computed on each query, so an old snapshot can be queried at its own time.
 
 mod balancers;
 mod groups;
@@ -26,7 +25,7 @@ pub(crate) use self::{
     instances::{Instance, is_instance_id, malformed, unknown_instances},
     objects::Objects,
     scaling::{HookAnswer, ScalingGroup},
-    targets::{Failure, Health, Member, Said, Stay, Target, TargetState},
+    targets::{Failure, Health, Member, TargetAttributes, RegistrationId, Target, TargetState},
 };
 use crate::wire::Settings;
 
@@ -45,9 +44,9 @@ pub(crate) struct Cloud {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) scaling: Vec<ScalingGroup>,
     pub(crate) objects: Objects,
-    /// Zones that are out of order.
+    /// Zones with an outage.
     pub(crate) disrupted: Vec<String>,
-    numbers: u64,
+    counter: u64,
 }
 
 impl Cloud {
@@ -62,7 +61,7 @@ impl Cloud {
             scaling: Vec::new(),
             objects: Objects::default(),
             disrupted: Vec::new(),
-            numbers: 0,
+            counter: 0,
         }
     }
 
@@ -75,8 +74,8 @@ impl Cloud {
         is_due || self.is_scaling_in(now) || self.abandoned(now).next().is_some()
     }
 
-    /// Terminates instances that their groups have waited for, removes what has drained to its end, and lets the targets
-    /// of terminated instances drain. Returns those that are gone.
+    /// Terminates instances whose lifecycle hooks have ended, drains the targets of terminated instances, and removes
+    /// fully drained targets. Returns the removed targets.
     pub(crate) fn advance(&mut self, now: Now) -> Vec<Member> {
         self.terminate_abandoned(now);
         self.finish_scaling_in(now);
@@ -90,25 +89,25 @@ impl Cloud {
     }
 
     fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+        self.counter += 1;
+        self.counter
     }
 
-    /// Sixteen hex digits that nobody else has: the last part of an ARN.
+    /// Sixteen unique hex digits, for the last part of an ARN.
     fn digits(&mut self) -> String {
         let number = self.number();
         hex(format!("{}/{number}", self.settings.account).as_bytes(), 8)
     }
 }
 
-/// Whether a target is an instance whose life is over.
+/// Whether a target's instance is shutting down or terminated.
 fn has_ended(instances: &[Instance], target: &Target, now: Now) -> bool {
     instances.iter().any(|instance| instance.id == target.id && instance.is_ending(now))
 }
 
-/// So many bytes of a hash, as hex digits.
-pub(crate) fn hex(of: &[u8], bytes: usize) -> String {
-    Sha256::digest(of).iter().take(bytes).fold(String::new(), |mut text, byte| {
+/// The first `bytes` bytes of the input's SHA-256, in hex.
+pub(crate) fn hex(input: &[u8], bytes: usize) -> String {
+    Sha256::digest(input).iter().take(bytes).fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
     })

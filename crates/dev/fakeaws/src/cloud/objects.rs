@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Now, hex};
-use crate::refusal::Refusal;
+use crate::api_error::ApiError;
 use hyper::StatusCode;
 
 /// All buckets, by name.
@@ -16,12 +16,12 @@ pub(crate) struct Objects(BTreeMap<String, BTreeMap<String, Object>>);
 pub(crate) struct Object {
     pub(crate) bytes: Bytes,
     pub(crate) changed: Now,
-    /// With its quotes.
+    /// Includes the quotes.
     pub(crate) etag: String,
 }
 
 impl Objects {
-    /// Puts an object, into a bucket that is made where there is none.
+    /// Stores an object, creating the bucket if needed.
     pub(crate) fn put(&mut self, bucket: &str, key: &str, bytes: Bytes, now: Now) -> &Object {
         let etag = format!("\"{}\"", hex(&bytes, 16));
         let object = Object { bytes, changed: now, etag };
@@ -35,16 +35,16 @@ impl Objects {
         }
     }
 
-    /// The objects of a bucket, if there is one.
-    pub(crate) fn need(&self, bucket: &str) -> Result<&BTreeMap<String, Object>, Refusal> {
+    /// The objects of a bucket that must exist.
+    pub(crate) fn require(&self, bucket: &str) -> Result<&BTreeMap<String, Object>, ApiError> {
         self.0.get(bucket).ok_or_else(|| missing("NoSuchBucket", "The specified bucket does not exist"))
     }
 
-    pub(crate) fn get(&self, bucket: &str, key: &str) -> Result<&Object, Refusal> {
-        self.need(bucket)?.get(key).ok_or_else(|| missing("NoSuchKey", "The specified key does not exist."))
+    pub(crate) fn get(&self, bucket: &str, key: &str) -> Result<&Object, ApiError> {
+        self.require(bucket)?.get(key).ok_or_else(|| missing("NoSuchKey", "The specified key does not exist."))
     }
 }
 
-fn missing(code: &'static str, text: &str) -> Refusal {
-    Refusal::with_status(StatusCode::NOT_FOUND, code, text)
+fn missing(code: &'static str, text: &str) -> ApiError {
+    ApiError::with_status(StatusCode::NOT_FOUND, code, text)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cloud, Now};
 use crate::{
-    refusal::Refusal,
+    api_error::ApiError,
     wire::{Act, LifecycleState, NewInstance, SCALING_TAG, ScalingOptions},
 };
 
@@ -33,13 +33,13 @@ pub(crate) enum HookAnswer {
     Abandon,
 }
 
-/// An instance that is being taken away.
+/// An instance that is being scaled in.
 #[derive(Debug, Clone)]
 struct Leaving {
     instance: String,
-    /// When it begins to wait.
+    /// When the termination hooks start.
     waits_from: Now,
-    /// The hooks that it waits for, each with the time at which that ends.
+    /// The pending hooks and their deadlines.
     hooks: Vec<(String, Now)>,
 }
 
@@ -65,7 +65,7 @@ impl ScalingGroup {
 }
 
 impl Cloud {
-    /// Makes an Auto Scaling group, or changes it. Who is being taken away already is not affected.
+    /// Creates or updates an Auto Scaling group. Instances that are already being scaled in are not affected.
     pub(crate) fn put_scaling_group(&mut self, name: &str, options: ScalingOptions) {
         match self.scaling.iter_mut().find(|group| group.name == name) {
             Some(group) => group.options = options,
@@ -76,17 +76,17 @@ impl Cloud {
         }
     }
 
-    pub(crate) fn scaling_group(&self, name: &str) -> Result<&ScalingGroup, Refusal> {
+    pub(crate) fn scaling_group(&self, name: &str) -> Result<&ScalingGroup, ApiError> {
         self.scaling.iter().find(|group| group.name == name).ok_or_else(|| no_group(name))
     }
 
-    /// How many instances a group has that it does not take away.
+    /// The number of a group's instances that are not being scaled in.
     pub(crate) fn members_of(&self, name: &str) -> usize {
-        let is_member = |made: &NewInstance| {
-            made.tags.get(SCALING_TAG).is_some_and(|group| group == name)
-                && made.lifecycle.as_deref() != Some("Terminated")
+        let is_member = |spec: &NewInstance| {
+            spec.tags.get(SCALING_TAG).is_some_and(|group| group == name)
+                && spec.lifecycle.as_deref() != Some("Terminated")
         };
-        self.instances.iter().filter(|instance| is_member(&instance.made)).count()
+        self.instances.iter().filter(|instance| is_member(&instance.spec)).count()
     }
 
     /// The states of a group's instances, by id.
@@ -94,9 +94,9 @@ impl Cloud {
         &self,
         name: &str,
         now: Now,
-    ) -> Result<BTreeMap<String, LifecycleState>, Refusal> {
+    ) -> Result<BTreeMap<String, LifecycleState>, ApiError> {
         let group = self.scaling_group(name)?;
-        let members = self.listed(now).filter(|it| it.made.tags.get(SCALING_TAG) == Some(&group.name));
+        let members = self.listed(now).filter(|it| it.spec.tags.get(SCALING_TAG) == Some(&group.name));
         let states = members.map(|instance| {
             let state = if instance.is_ending(now) {
                 LifecycleState::Terminated
@@ -112,13 +112,14 @@ impl Cloud {
         Ok(states.collect())
     }
 
-    fn scaling_group_of(&mut self, id: &str, now: Now) -> Result<&mut ScalingGroup, Refusal> {
-        let name = self.instance(id, now)?.made.tags.get(SCALING_TAG).cloned().unwrap_or_default();
+    fn scaling_group_of(&mut self, id: &str, now: Now) -> Result<&mut ScalingGroup, ApiError> {
+        let name = self.instance(id, now)?.spec.tags.get(SCALING_TAG).cloned().unwrap_or_default();
         self.scaling.iter_mut().find(|group| group.name == name).ok_or_else(|| no_group(&name))
     }
 
-    /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the target state `InService`.
-    pub(crate) fn scale_out(&mut self, id: &str, now: Now) -> Result<(), Refusal> {
+    /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the target
+    /// state `InService`.
+    pub(crate) fn scale_out(&mut self, id: &str, now: Now) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.extend(group.options.launch_hooks.iter().map(|hook| LaunchAction {
             instance: id.to_owned(),
@@ -128,25 +129,25 @@ impl Cloud {
         self.set_lifecycle(id, Some("InService".to_owned()), now)
     }
 
-    /// An instance's group takes it away: its metadata says so, and it is terminated once it waits for no hook any more.
-    pub(crate) fn scale_in(&mut self, id: &str, now: Now) -> Result<(), Refusal> {
+    /// Starts a scale-in, which the instance's metadata announces. It is terminated after its hooks have ended.
+    pub(crate) fn scale_in(&mut self, id: &str, now: Now) -> Result<(), ApiError> {
         let group = self.scaling_group_of(id, now)?;
         group.launching.retain(|action| action.instance != id);
         let waits_from = now + group.options.before_hooks;
         let hooks = group.options.hooks.iter().map(|hook| (hook.name.clone(), waits_from + hook.timeout));
         group.leaving.push(Leaving { instance: id.to_owned(), waits_from, hooks: hooks.collect() });
-        self.instance_mut(id, now)?.made.lifecycle = Some("Terminated".to_owned());
+        self.instance_mut(id, now)?.spec.lifecycle = Some("Terminated".to_owned());
         Ok(())
     }
 
-    /// Sets what an instance's group wants of it. One that was being taken away stays.
+    /// Sets an instance's target lifecycle state, and cancels its scale-in.
     pub(crate) fn set_lifecycle(
         &mut self,
         id: &str,
         lifecycle: Option<String>,
         now: Now,
-    ) -> Result<(), Refusal> {
-        self.instance_mut(id, now)?.made.lifecycle = lifecycle;
+    ) -> Result<(), ApiError> {
+        self.instance_mut(id, now)?.spec.lifecycle = lifecycle;
         for group in &mut self.scaling {
             group.leaving.retain(|leaving| leaving.instance != id);
         }
@@ -161,7 +162,7 @@ impl Cloud {
         instance: &str,
         answer: HookAnswer,
         now: Now,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let group =
             self.scaling.iter_mut().find(|known| known.name == group).ok_or_else(|| no_group(group))?;
         if group.answer_launch_hook(hook, instance, answer, now) {
@@ -174,7 +175,7 @@ impl Cloud {
         let wait = waits.find(|(name, until)| name == hook && now < *until);
         let (Some((_, until)), Some(timeout)) = (wait, timeout) else {
             let text = format!("No active Lifecycle Action found with instance ID {instance}");
-            return Err(Refusal::validation(text));
+            return Err(ApiError::validation(text));
         };
         *until = if answer == HookAnswer::Heartbeat { now + timeout } else { now };
         Ok(())
@@ -198,23 +199,23 @@ impl Cloud {
         }
     }
 
-    /// Whether an instance waits for nothing any more.
+    /// Whether any instance has finished its termination hooks.
     pub(super) fn is_scaling_in(&self, now: Now) -> bool {
         self.scaling.iter().flat_map(|group| &group.leaving).any(|leaving| leaving.is_over(now))
     }
 
-    /// Terminates those that wait for nothing any more.
+    /// Terminates the instances that have finished their termination hooks.
     pub(super) fn finish_scaling_in(&mut self, now: Now) {
         let groups = self.scaling.iter_mut();
         let over = groups.flat_map(|group| group.leaving.extract_if(.., move |leaving| leaving.is_over(now)));
         let over: Vec<String> = over.map(|leaving| leaving.instance).collect();
         for instance in over {
-            // Somebody else may have terminated it.
+            // The instance may have been terminated already.
             let _ = self.act(&instance, Act::Terminate, now);
         }
     }
 }
 
-fn no_group(name: &str) -> Refusal {
-    Refusal::validation(format!("AutoScalingGroup name not found - AutoScalingGroup {name} not found"))
+fn no_group(name: &str) -> ApiError {
+    ApiError::validation(format!("AutoScalingGroup name not found - AutoScalingGroup {name} not found"))
 }

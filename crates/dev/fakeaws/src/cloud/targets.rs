@@ -1,14 +1,14 @@
-//! One target of a group: its health and its way out.
+//! A target's health and deregistration.
 
 use super::Now;
 
-/// Names a target from its registration until it is gone; coming back while it drains is not a new one.
+/// Identifies a target until it is removed. Registering it again while it drains keeps this id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Member(pub(crate) u64);
 
-/// Changes when a target joins, so that checks of an earlier stay are told apart.
+/// Changes with each registration, so that health checks of an earlier one are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stay(pub(crate) u64);
+pub(crate) struct RegistrationId(pub(crate) u64);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Target {
@@ -16,27 +16,27 @@ pub(crate) struct Target {
     pub(crate) id: String,
     pub(crate) port: u16,
     pub(crate) member: Member,
-    pub(crate) stay: Stay,
+    pub(crate) registration_id: RegistrationId,
     pub(crate) registered: Now,
     pub(crate) health: Health,
-    /// Since when it is in this health.
+    /// When `health` last changed.
     pub(crate) since: Now,
-    /// Checks in a row with the outcome of the last one.
+    /// Consecutive passed checks.
     pub(crate) passed: u32,
     pub(crate) failed: u32,
     pub(crate) leaving: Option<Leaving>,
-    pub(crate) said: Said,
+    pub(crate) attributes: TargetAttributes,
 }
 
-/// What is said of a target besides its name when it is registered, and told again with its health.
+/// Optional registration parameters, which `DescribeTargetHealth` returns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Said {
-    /// Where its requests come from: a zone, or `all`.
+pub(crate) struct TargetAttributes {
+    /// The zone that sends it requests, or `all`.
     pub(crate) zone: Option<String>,
     pub(crate) quic_server_id: Option<String>,
 }
 
-/// What the health checks found.
+/// The result of the health checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Health {
     Unchecked,
@@ -49,41 +49,39 @@ pub(crate) enum Health {
 pub(crate) enum Failure {
     Code(u16),
     Timeout,
-    /// No connection, or no answer that is one.
+    /// The connection failed, or the response was invalid.
     Broken,
 }
 
-/// It was deregistered.
+/// A deregistration in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leaving {
     pub(crate) since: Now,
-    /// When it is gone.
+    /// The end of the deregistration delay.
     pub(crate) until: Now,
-    /// Whether it got requests before.
+    /// Whether the target was receiving requests.
     pub(crate) was_healthy: bool,
 }
 
-/// A target's state as the API tells it.
+/// A target's state as the API reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TargetState {
-    /// Its registration is in progress.
     Registering,
-    /// It was not checked yet.
+    /// The initial health checks are in progress.
     Checking,
     Healthy,
     Unhealthy(Failure),
     Draining,
-    /// It is not registered.
     NotRegistered,
     /// Its group is not attached, or its zone is not one of the load balancer's.
     NotInUse,
-    /// Its instance does not run.
+    /// Its instance is not running.
     InvalidState,
 }
 
 impl TargetState {
-    /// State, reason code and description in the API's words.
-    pub(crate) fn told(&self) -> (&'static str, Option<&'static str>, Option<String>) {
+    /// The API's state, reason code and description.
+    pub(crate) fn api_fields(&self) -> (&'static str, Option<&'static str>, Option<String>) {
         let (state, reason, text) = match self {
             Self::Healthy => return ("healthy", None, None),
             Self::Registering => {
@@ -121,33 +119,33 @@ impl Target {
             id: id.to_owned(),
             port,
             member: Member(number),
-            stay: Stay(number),
+            registration_id: RegistrationId(number),
             registered: now,
             health: Health::Unchecked,
             since: now,
             passed: 0,
             failed: 0,
             leaving: None,
-            said: Said::default(),
+            attributes: TargetAttributes::default(),
         }
     }
 
-    /// It starts anew: registered again while it drained, or its checks began again.
-    pub(crate) fn begin(&mut self, stay: Stay, now: Now) {
-        *self = Self { stay, member: self.member, ..Self::new(&self.id, self.port, stay.0, now) };
+    /// Resets the target, when it is registered again while draining or its checks restart.
+    pub(crate) fn begin(&mut self, registration_id: RegistrationId, now: Now) {
+        *self = Self { registration_id, member: self.member, ..Self::new(&self.id, self.port, registration_id.0, now) };
     }
 
     pub(crate) fn is_gone(&self, now: Now) -> bool {
         self.leaving.is_some_and(|leaving| leaving.until <= now)
     }
 
-    /// It is deregistered, with this delay. Nothing happens to one that drains already.
+    /// Deregisters the target. Does nothing if it is already draining.
     pub(crate) fn leave(&mut self, delay: Now, now: Now) {
         let was_healthy = self.health == Health::Healthy;
         self.leaving.get_or_insert(Leaving { since: now, until: now + delay, was_healthy });
     }
 
-    /// A health check ended. Returns whether that changed what is known of it.
+    /// Records a health check. Returns whether the health changed.
     pub(crate) fn checked(&mut self, outcome: Result<(), Failure>, thresholds: (u32, u32), now: Now) -> bool {
         (self.passed, self.failed) =
             if outcome.is_ok() { (self.passed + 1, 0) } else { (0, self.failed + 1) };
@@ -164,7 +162,8 @@ impl Target {
         };
         let changed = next != self.health;
         if changed {
-            (self.health, self.since) = (next, now);
+            self.health = next;
+            self.since = now;
         }
         changed
     }

@@ -1,4 +1,4 @@
-//! Instances and targets through time.
+//! Tests the state changes of instances and targets over time.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::wire::{
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// An account in which everything takes a second, with a group behind a load balancer and an instance that runs.
+/// An account with one-second transitions, a group behind a load balancer, and one instance.
 fn cloud() -> (Cloud, String, String) {
     let settings = Settings {
         pending: SECOND,
@@ -39,7 +39,7 @@ fn health(cloud: &Cloud, group: &str, now: Now) -> Vec<TargetState> {
 }
 
 #[test]
-fn an_instance_changes_by_the_clock_alone() {
+fn instance_state_advances_with_time() {
     let (mut cloud, _, id) = cloud();
     assert_eq!((state(&cloud, &id, Duration::ZERO), state(&cloud, &id, SECOND)), ("pending", "running"));
     cloud.act(&id, Act::Stop, 2 * SECOND).unwrap();
@@ -55,7 +55,7 @@ fn an_instance_changes_by_the_clock_alone() {
 }
 
 #[test]
-fn an_address_is_one_instances_as_long_as_it_lives() {
+fn address_is_reserved_until_termination() {
     let (mut cloud, _, id) = cloud();
     let new = || NewInstance { private_ipv4: Some([10, 0, 0, 1].into()), ..NewInstance::default() };
     assert_eq!(cloud.launch(new(), SECOND).unwrap_err().code, "InvalidIPAddress.InUse");
@@ -65,14 +65,14 @@ fn an_address_is_one_instances_as_long_as_it_lives() {
 }
 
 #[test]
-fn a_target_is_healthy_after_one_check_and_unhealthy_after_as_many_as_its_group_says() {
+fn target_health_follows_check_thresholds() {
     let (mut cloud, group, id) = cloud();
-    let stay = cloud.register(&group, &[(id, Some(80))], SECOND).unwrap()[0];
+    let registration_id = cloud.register(&group, &[(id, Some(80))], SECOND).unwrap()[0];
     assert_eq!(health(&cloud, &group, SECOND), [TargetState::Registering]);
-    assert_eq!(cloud.plan(&group, stay, SECOND), Plan::Wait(SECOND));
+    assert_eq!(cloud.plan(&group, registration_id, SECOND), Plan::Wait(SECOND));
     assert_eq!(health(&cloud, &group, 2 * SECOND), [TargetState::Checking]);
     let mut check = |outcome| {
-        cloud.checked(&group, stay, Some(outcome), 3 * SECOND);
+        cloud.checked(&group, registration_id, Some(outcome), 3 * SECOND);
         health(&cloud, &group, 3 * SECOND)
     };
     let bad = || Err(Failure::Code(503));
@@ -86,11 +86,11 @@ fn a_target_is_healthy_after_one_check_and_unhealthy_after_as_many_as_its_group_
 }
 
 #[test]
-fn a_target_drains_for_the_delay_that_held_when_it_left() {
+fn drain_uses_the_delay_set_at_deregistration() {
     let (mut cloud, group, id) = cloud();
     let target = [(id, Some(80))];
-    let stay = cloud.register(&group, &target, SECOND).unwrap()[0];
-    cloud.checked(&group, stay, Some(Ok(())), 2 * SECOND);
+    let registration_id = cloud.register(&group, &target, SECOND).unwrap()[0];
+    cloud.checked(&group, registration_id, Some(Ok(())), 2 * SECOND);
     cloud.deregister(&group, &target, 3 * SECOND).unwrap();
     cloud.group_mut(&group).unwrap().options.deregistration_delay = 100 * SECOND;
     cloud.deregister(&group, &target, 4 * SECOND).unwrap();
@@ -98,14 +98,14 @@ fn a_target_drains_for_the_delay_that_held_when_it_left() {
     assert_eq!(health(&cloud, &group, before), [TargetState::Draining]);
     assert!(!cloud.is_due(before) && cloud.is_due(8 * SECOND));
     assert_eq!(health(&cloud, &group, 8 * SECOND), [TargetState::NotRegistered]);
-    assert_eq!(cloud.plan(&group, stay, before), Plan::End);
+    assert_eq!(cloud.plan(&group, registration_id, before), Plan::End);
     assert_eq!(cloud.advance(8 * SECOND).len(), 1);
     assert!(cloud.group(&group).unwrap().targets.is_empty());
     assert!(cloud.register(&group, &target, 9 * SECOND).unwrap().len() == 1);
 }
 
 #[test]
-fn whoever_comes_back_while_it_drains_is_the_same_member_in_a_new_stay() {
+fn reregistering_during_drain_restarts_checks() {
     let (mut cloud, group, id) = cloud();
     let target = [(id, Some(80))];
     let first = cloud.register(&group, &target, SECOND).unwrap()[0];
@@ -115,25 +115,25 @@ fn whoever_comes_back_while_it_drains_is_the_same_member_in_a_new_stay() {
     let second = cloud.register(&group, &target, 3 * SECOND).unwrap()[0];
     assert_eq!(cloud.group(&group).unwrap().targets[0].member, member);
     assert_eq!(cloud.plan(&group, first, 4 * SECOND), Plan::End);
-    assert!(!cloud.checked(&group, first, Some(Ok(())), 4 * SECOND), "a check of the stay before counted");
+    assert!(!cloud.checked(&group, first, Some(Ok(())), 4 * SECOND), "a stale check was counted");
     assert!(cloud.checked(&group, second, Some(Ok(())), 4 * SECOND));
 }
 
 #[test]
-fn requests_go_to_the_healthy_and_else_to_the_unhealthy_and_never_to_others() {
+fn routing_prefers_healthy_targets_and_fails_open() {
     let (mut cloud, group, id) = cloud();
-    let stay = cloud.register(&group, &[(id.clone(), Some(80))], SECOND).unwrap()[0];
+    let registration_id = cloud.register(&group, &[(id.clone(), Some(80))], SECOND).unwrap()[0];
     let routable = |cloud: &Cloud, now| cloud.routable(&group, now).0.len();
     assert_eq!(routable(&cloud, 2 * SECOND), 0);
     for _ in 0..2 {
-        cloud.checked(&group, stay, Some(Err(Failure::Broken)), 2 * SECOND);
+        cloud.checked(&group, registration_id, Some(Err(Failure::Broken)), 2 * SECOND);
     }
     assert_eq!((routable(&cloud, 2 * SECOND), cloud.routable(&group, 2 * SECOND).1), (1, false));
     let other = cloud
         .launch(NewInstance { private_ipv4: Some([10, 0, 0, 2].into()), ..NewInstance::default() }, SECOND);
     let other = other.unwrap().id.clone();
-    let well = cloud.register(&group, &[(other.clone(), Some(80))], 2 * SECOND).unwrap()[0];
-    cloud.checked(&group, well, Some(Ok(())), 3 * SECOND);
+    let other_registration = cloud.register(&group, &[(other.clone(), Some(80))], 2 * SECOND).unwrap()[0];
+    cloud.checked(&group, other_registration, Some(Ok(())), 3 * SECOND);
     let (targets, healthy) = cloud.routable(&group, 3 * SECOND);
     assert_eq!((targets.len(), targets[0].1, healthy), (1, ([10, 0, 0, 2], 80).into(), true));
     cloud.act(&other, Act::Terminate, 4 * SECOND).unwrap();
@@ -143,23 +143,23 @@ fn requests_go_to_the_healthy_and_else_to_the_unhealthy_and_never_to_others() {
 }
 
 #[test]
-fn a_group_waits_for_its_hook_while_heartbeats_come_and_then_terminates_the_instance() {
+fn termination_hook_delays_scale_in_until_completed() {
     let (mut cloud, _, id) = cloud();
-    let tags = &mut cloud.instance_mut(&id, SECOND).unwrap().made.tags;
+    let tags = &mut cloud.instance_mut(&id, SECOND).unwrap().spec.tags;
     tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
     assert!(cloud.scale_in(&id, SECOND).is_err(), "there is no such group");
     let hook = TerminationHook { name: "drain".to_owned(), timeout: 10 * SECOND, notifies: None };
     let options = ScalingOptions { hooks: vec![hook], before_hooks: 2 * SECOND, ..ScalingOptions::default() };
     cloud.put_scaling_group("web", options);
     cloud.scale_in(&id, SECOND).unwrap();
-    assert_eq!(cloud.instance(&id, SECOND).unwrap().made.lifecycle.as_deref(), Some("Terminated"));
+    assert_eq!(cloud.instance(&id, SECOND).unwrap().spec.lifecycle.as_deref(), Some("Terminated"));
     let answer = |cloud: &mut Cloud, answer, now| {
-        cloud.answer_hook("web", "drain", &id, answer, now).map_err(|refusal| refusal.code)
+        cloud.answer_hook("web", "drain", &id, answer, now).map_err(|api_error| api_error.code)
     };
     assert_eq!(
         answer(&mut cloud, HookAnswer::Continue, 2 * SECOND),
         Err("ValidationError"),
-        "it does not wait yet"
+        "the hook has not started"
     );
     assert_eq!(answer(&mut cloud, HookAnswer::Heartbeat, 12 * SECOND), Ok(()));
     assert!(!cloud.is_due(21 * SECOND) && cloud.is_due(22 * SECOND));
@@ -167,7 +167,7 @@ fn a_group_waits_for_its_hook_while_heartbeats_come_and_then_terminates_the_inst
     assert_eq!(
         answer(&mut cloud, HookAnswer::Continue, 13 * SECOND),
         Err("ValidationError"),
-        "it waits no more"
+        "the hook is already complete"
     );
     cloud.advance(13 * SECOND);
     assert_eq!(state(&cloud, &id, 13 * SECOND), "shutting-down");
@@ -176,7 +176,7 @@ fn a_group_waits_for_its_hook_while_heartbeats_come_and_then_terminates_the_inst
 /// An instance that waits for the hook `launch` from second 1 to second 11.
 fn launching() -> (Cloud, String) {
     let (mut cloud, _, id) = cloud();
-    cloud.instance_mut(&id, SECOND).unwrap().made.tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
+    cloud.instance_mut(&id, SECOND).unwrap().spec.tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
     let options = ScalingOptions {
         launch_hooks: vec![LaunchHook { name: "launch".to_owned(), timeout: 10 * SECOND }],
         hooks: vec![TerminationHook { name: "drain".to_owned(), timeout: 5 * SECOND, notifies: None }],

@@ -1,4 +1,4 @@
-//! The control door for tests in Rust.
+//! A Rust client for the control API.
 
 use std::{collections::BTreeMap, error::Error, net::SocketAddr, time::Duration};
 
@@ -14,28 +14,27 @@ use crate::wire::{
     Rate, Refused, Sample, ScalingOptions, TargetName, TargetView,
 };
 
-/// Longest wait for a call, from its start to the end of its answer.
+/// Timeout of a call, including its response body.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Speaks with the control door of a server that runs.
+/// A client for a running server's control API.
 #[derive(Debug, Clone)]
 pub struct Control {
     /// Host and port.
     authority: String,
 }
 
-/// Why a call did not work.
+/// A failed control API call.
 #[derive(Debug, thiserror::Error)]
-#[error("{method} {path} at the control door of fakeaws")]
-pub struct Failed {
+#[error("{method} {path} at the control API of fakeaws")]
+pub struct ControlError {
     method: Method,
     path: String,
     source: Box<dyn Error + Send + Sync>,
 }
 
-/// What the control door said instead of an answer.
 #[derive(Debug, thiserror::Error)]
-enum Why {
+enum Cause {
     #[error("no answer within {} s", CALL_TIMEOUT.as_secs())]
     TimedOut,
     #[error(transparent)]
@@ -45,14 +44,14 @@ enum Why {
 }
 
 impl Control {
-    /// A client of the control door at `url` (`http://HOST:PORT`). Nothing is connected to yet.
+    /// Creates a client for `url` (`http://HOST:PORT`) without connecting.
     #[must_use]
     pub fn new(url: &str) -> Self {
         Self { authority: url.trim_start_matches("http://").trim_end_matches('/').to_owned() }
     }
 
     /// Time since the server was started, as in samples.
-    pub async fn now(&self) -> Result<Duration, Failed> {
+    pub async fn now(&self) -> Result<Duration, ControlError> {
         self.call(Method::GET, "/now", &()).await.map(Duration::from_millis)
     }
 
@@ -60,41 +59,41 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or an id or address is in use.
-    pub async fn launch(&self, new: &NewInstance) -> Result<InstanceView, Failed> {
+    pub async fn launch(&self, new: &NewInstance) -> Result<InstanceView, ControlError> {
         self.call(Method::POST, "/instances", new).await
     }
 
-    /// The instances that are listed.
-    pub async fn instances(&self) -> Result<Vec<InstanceView>, Failed> {
+    /// Lists the instances, including recently terminated ones.
+    pub async fn instances(&self) -> Result<Vec<InstanceView>, ControlError> {
         self.call(Method::GET, "/instances", &()).await
     }
 
     /// Terminates, stops, starts or forgets an instance.
     ///
     /// # Errors
-    /// When the call fails, or the instance is not in a state for it.
-    pub async fn act(&self, instance: &str, act: Act) -> Result<(), Failed> {
+    /// When the call fails, or the instance's state does not allow the action.
+    pub async fn act(&self, instance: &str, act: Act) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/instances/{instance}/{}", act.word()), &()).await
     }
 
-    /// Sets all tags of an instance anew.
+    /// Replaces all tags of an instance.
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn set_tags(&self, instance: &str, tags: &BTreeMap<String, String>) -> Result<(), Failed> {
+    pub async fn set_tags(&self, instance: &str, tags: &BTreeMap<String, String>) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/tags"), tags).await
     }
 
-    /// Sets what an instance's Auto Scaling group wants of it, as its metadata says: `InService`, `Terminated` and so on.
+    /// Sets the target lifecycle state in an instance's metadata, such as `InService` or `Terminated`.
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn set_lifecycle(&self, instance: &str, wanted: Option<&str>) -> Result<(), Failed> {
+    pub async fn set_lifecycle(&self, instance: &str, wanted: Option<&str>) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/lifecycle"), &wanted).await
     }
 
-    /// Makes an Auto Scaling group of all instances whose tag [`SCALING_TAG`](crate::SCALING_TAG) names it, or changes it.
-    pub async fn put_scaling_group(&self, name: &str, options: &ScalingOptions) -> Result<(), Failed> {
+    /// Creates or updates an Auto Scaling group. Instances join it by [`SCALING_TAG`](crate::SCALING_TAG).
+    pub async fn put_scaling_group(&self, name: &str, options: &ScalingOptions) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/scaling/{name}"), options).await
     }
 
@@ -102,7 +101,7 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn lifecycle_states(&self, group: &str) -> Result<BTreeMap<String, LifecycleState>, Failed> {
+    pub async fn lifecycle_states(&self, group: &str) -> Result<BTreeMap<String, LifecycleState>, ControlError> {
         self.call(Method::GET, &format!("/scaling/{group}"), &()).await
     }
 
@@ -110,73 +109,73 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or the instance has no such group.
-    pub async fn scale_out(&self, instance: &str) -> Result<(), Failed> {
+    pub async fn scale_out(&self, instance: &str) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/instances/{instance}/scale-out"), &()).await
     }
 
-    /// Has an instance's Auto Scaling group take it away. It is terminated once it waits for no hook of the group any more.
+    /// Scales an instance in. It is terminated after its group's termination hooks have ended.
     ///
     /// # Errors
     /// When the call fails, or the instance has no such group.
-    pub async fn scale_in(&self, instance: &str) -> Result<(), Failed> {
+    pub async fn scale_in(&self, instance: &str) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/instances/{instance}/scale-in"), &()).await
     }
 
-    /// Announces that EC2 is about to `terminate`, `stop` or `hibernate` a spot instance; with nothing, that it is not.
+    /// Announces that EC2 will `terminate`, `stop` or `hibernate` a spot instance. `None` withdraws the notice.
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn interrupt(&self, instance: &str, action: Option<&str>) -> Result<(), Failed> {
+    pub async fn interrupt(&self, instance: &str, action: Option<&str>) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/interruption"), &action).await
     }
 
-    /// Opens a metadata service that is this instance's own, and returns where it listens.
+    /// Starts a dedicated metadata service for an instance, and returns its address.
     ///
     /// # Errors
     /// When the call fails, or the address cannot be listened on.
-    pub async fn open_metadata(&self, instance: &str, address: SocketAddr) -> Result<SocketAddr, Failed> {
+    pub async fn open_metadata(&self, instance: &str, address: SocketAddr) -> Result<SocketAddr, ControlError> {
         let path = format!("/instances/{instance}/metadata");
         let Listening { address } = self.call(Method::POST, &path, &Listening { address }).await?;
         Ok(address)
     }
 
-    /// Makes a target group, or changes its options; what its targets are named by stays.
+    /// Creates or updates a target group. An update keeps the target type.
     ///
     /// # Errors
     /// When the call fails, or the name cannot be used.
-    pub async fn put_group(&self, name: &str, options: &GroupOptions) -> Result<GroupView, Failed> {
+    pub async fn put_group(&self, name: &str, options: &GroupOptions) -> Result<GroupView, ControlError> {
         self.call(Method::PUT, &format!("/groups/{name}"), options).await
     }
 
-    /// The targets of a group that are registered or drain.
+    /// The registered and draining targets of a group.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn targets(&self, group: &str) -> Result<Vec<TargetView>, Failed> {
+    pub async fn targets(&self, group: &str) -> Result<Vec<TargetView>, ControlError> {
         self.call(Method::GET, &format!("/groups/{group}/targets"), &()).await
     }
 
-    /// What happened to a group's requests since the last reset.
+    /// A group's request counters since the last reset.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn counters(&self, group: &str) -> Result<Counters, Failed> {
+    pub async fn counters(&self, group: &str) -> Result<Counters, ControlError> {
         self.call(Method::GET, &format!("/groups/{group}/counters"), &()).await
     }
 
-    /// How many of a group's targets were in which state, since the last reset; one sample for each change.
+    /// A group's target counts by state since the last reset, with one sample per change.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn samples(&self, group: &str) -> Result<Vec<Sample>, Failed> {
+    pub async fn samples(&self, group: &str) -> Result<Vec<Sample>, ControlError> {
         self.call(Method::GET, &format!("/groups/{group}/samples"), &()).await
     }
 
-    /// Counts a group's requests from zero, and begins its samples with what holds now.
+    /// Resets a group's request counters, and keeps only the latest sample.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn reset(&self, group: &str) -> Result<(), Failed> {
+    pub async fn reset(&self, group: &str) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/groups/{group}/reset"), &()).await
     }
 
@@ -184,112 +183,112 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn deregister(&self, group: &str, id: &str, port: u16) -> Result<(), Failed> {
+    pub async fn deregister(&self, group: &str, id: &str, port: u16) -> Result<(), ControlError> {
         let target = TargetName { id: id.to_owned(), port };
         self.call(Method::POST, &format!("/groups/{group}/deregister"), &target).await
     }
 
-    /// Takes a target out at once, without draining, as if somebody had removed it long ago.
+    /// Removes a target immediately, without draining.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn drop_target(&self, group: &str, id: &str, port: u16) -> Result<(), Failed> {
+    pub async fn drop_target(&self, group: &str, id: &str, port: u16) -> Result<(), ControlError> {
         let target = TargetName { id: id.to_owned(), port };
         self.call(Method::POST, &format!("/groups/{group}/drop"), &target).await
     }
 
-    /// Takes a group out of all load balancers.
+    /// Detaches a group from all load balancers.
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn detach(&self, group: &str) -> Result<(), Failed> {
+    pub async fn detach(&self, group: &str) -> Result<(), ControlError> {
         self.call(Method::DELETE, &format!("/groups/{group}/listeners"), &()).await
     }
 
-    /// Makes a load balancer.
+    /// Creates a load balancer.
     ///
     /// # Errors
     /// When the call fails, or the name cannot be used.
-    pub async fn make_balancer(&self, new: &NewBalancer) -> Result<BalancerView, Failed> {
+    pub async fn make_balancer(&self, new: &NewBalancer) -> Result<BalancerView, ControlError> {
         self.call(Method::POST, "/balancers", new).await
     }
 
-    /// Makes a listener of a load balancer, which sends what arrives there to a group.
+    /// Creates a listener that forwards to a target group.
     ///
     /// # Errors
     /// When the call fails, the address cannot be listened on, or one of the names is unknown.
-    pub async fn listen(&self, balancer: &str, new: &NewListener) -> Result<ListenerView, Failed> {
+    pub async fn listen(&self, balancer: &str, new: &NewListener) -> Result<ListenerView, ControlError> {
         self.call(Method::POST, &format!("/balancers/{balancer}/listeners"), new).await
     }
 
-    /// Adds a fault. The first that was added and is about a call is the one that it gets.
-    pub async fn add_fault(&self, fault: &Fault) -> Result<(), Failed> {
+    /// Adds a fault. If several match a call, the oldest applies.
+    pub async fn add_fault(&self, fault: &Fault) -> Result<(), ControlError> {
         self.call(Method::POST, "/faults", fault).await
     }
 
     /// Removes all faults.
-    pub async fn clear_faults(&self) -> Result<(), Failed> {
+    pub async fn clear_faults(&self) -> Result<(), ControlError> {
         self.call(Method::DELETE, "/faults", &()).await
     }
 
-    /// The faults that are set, with what is left of the counted ones.
-    pub async fn faults(&self) -> Result<Vec<Fault>, Failed> {
+    /// The active faults, with their remaining call counts.
+    pub async fn faults(&self) -> Result<Vec<Fault>, ControlError> {
         self.call(Method::GET, "/faults", &()).await
     }
 
-    /// Says how often calls may be made from now on; with none, as often as anybody likes.
-    pub async fn set_rates(&self, rates: &[Rate]) -> Result<(), Failed> {
+    /// Replaces the rate limits. An empty list disables throttling.
+    pub async fn set_rates(&self, rates: &[Rate]) -> Result<(), ControlError> {
         self.call(Method::PUT, "/rates", &rates).await
     }
 
-    /// Says which zones are out of order from now on: EC2 then describes only instances that are named, and in other zones.
-    pub async fn disrupt(&self, zones: &[&str]) -> Result<(), Failed> {
+    /// Sets the zones with an outage. EC2 then describes only instances in other zones, and only by id.
+    pub async fn disrupt(&self, zones: &[&str]) -> Result<(), ControlError> {
         self.call(Method::PUT, "/disrupted", &zones).await
     }
 
-    /// Says what roles may do from now on, as in an IAM policy: `ec2:DescribeInstances`, `s3:*`; with nothing, everything.
-    /// Access keys of users, and such as nobody handed out, may always do everything.
-    pub async fn allow(&self, actions: Option<&[&str]>) -> Result<(), Failed> {
+    /// Sets the IAM actions that roles may call, such as `ec2:DescribeInstances` or `s3:*`. `None` allows all.
+    /// User keys and unknown keys always have all permissions.
+    pub async fn allow(&self, actions: Option<&[&str]>) -> Result<(), ControlError> {
         self.call(Method::PUT, "/allowed", &actions).await
     }
 
-    /// Says what the metadata service hands out as credentials from now on.
-    pub async fn set_credentials(&self, credentials: Credentials) -> Result<(), Failed> {
+    /// Sets the kind of credentials that the metadata service issues.
+    pub async fn set_credentials(&self, credentials: Credentials) -> Result<(), ControlError> {
         self.call(Method::PUT, "/credentials", &credentials).await
     }
 
-    /// Makes an access key. One of a session expires as those do that the metadata service hands out.
+    /// Creates an access key. Session keys expire like those from the metadata service.
     ///
     /// # Errors
-    /// When the call fails, or AWS would not take one of the names.
-    pub async fn make_key(&self, new: &NewKey) -> Result<AccessKey, Failed> {
+    /// When the call fails, or a name is invalid on AWS.
+    pub async fn make_key(&self, new: &NewKey) -> Result<AccessKey, ControlError> {
         self.call(Method::POST, "/keys", new).await
     }
 
-    /// Deletes a role, and makes another one with its name: the id is new, and the keys of its sessions are gone.
-    pub async fn remake_role(&self, role: &str) -> Result<(), Failed> {
+    /// Deletes and recreates a role. It gets a new id, and its session keys become invalid.
+    pub async fn remake_role(&self, role: &str) -> Result<(), ControlError> {
         self.call(Method::POST, &format!("/roles/{role}/remake"), &()).await
     }
 
     /// Puts an object, and returns its ETag, with the quotes.
-    pub async fn put_object(&self, bucket: &str, key: &str, bytes: Vec<u8>) -> Result<String, Failed> {
+    pub async fn put_object(&self, bucket: &str, key: &str, bytes: Vec<u8>) -> Result<String, ControlError> {
         let path = format!("/objects/{bucket}/{key}");
         self.exchange(Method::PUT, &path, bytes).await
     }
 
     /// Removes an object; its bucket stays.
-    pub async fn remove_object(&self, bucket: &str, key: &str) -> Result<(), Failed> {
+    pub async fn remove_object(&self, bucket: &str, key: &str) -> Result<(), ControlError> {
         let path = format!("/objects/{bucket}/{key}");
         self.call::<String>(Method::DELETE, &path, &()).await.map(drop)
     }
 
-    /// How often who called what.
-    pub async fn calls(&self) -> Result<Vec<CallCount>, Failed> {
+    /// Call counts by caller and action.
+    pub async fn calls(&self) -> Result<Vec<CallCount>, ControlError> {
         self.call(Method::GET, "/calls", &()).await
     }
 
-    /// Counts calls from zero.
-    pub async fn reset_calls(&self) -> Result<(), Failed> {
+    /// Resets the call counts.
+    pub async fn reset_calls(&self) -> Result<(), ControlError> {
         self.call(Method::DELETE, "/calls", &()).await
     }
 
@@ -298,10 +297,10 @@ impl Control {
         method: Method,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<T, Failed> {
+    ) -> Result<T, ControlError> {
         match serde_json::to_vec(body) {
             Ok(body) => self.exchange(method, path, body).await,
-            Err(error) => Err(Failed { method, path: path.to_owned(), source: error.into() }),
+            Err(error) => Err(ControlError { method, path: path.to_owned(), source: error.into() }),
         }
     }
 
@@ -310,16 +309,16 @@ impl Control {
         method: Method,
         path: &str,
         body: Vec<u8>,
-    ) -> Result<T, Failed> {
-        let asked = tokio::time::timeout(CALL_TIMEOUT, self.ask(method.clone(), path, body)).await;
-        asked.unwrap_or_else(|_| Err(Why::TimedOut.into())).map_err(|source| Failed {
+    ) -> Result<T, ControlError> {
+        let result = tokio::time::timeout(CALL_TIMEOUT, self.send_request(method.clone(), path, body)).await;
+        result.unwrap_or_else(|_| Err(Cause::TimedOut.into())).map_err(|source| ControlError {
             method,
             path: path.to_owned(),
             source,
         })
     }
 
-    async fn ask<T: DeserializeOwned>(
+    async fn send_request<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -330,13 +329,13 @@ impl Control {
             .uri(path)
             .header("host", &self.authority)
             .body(Full::new(Bytes::from(body)))?;
-        let answer = send(&self.authority, request).await.map_err(Why::from)?;
+        let answer = send(&self.authority, request).await.map_err(Cause::from)?;
         let (head, body) = answer.response.into_parts();
         let body = body.collect().await?.to_bytes();
         if head.status != StatusCode::OK {
             let text = serde_json::from_slice(&body)
                 .map_or_else(|_| String::from_utf8_lossy(&body).trim().to_owned(), |Refused { error }| error);
-            return Err(Why::Status { status: head.status, text }.into());
+            return Err(Cause::Status { status: head.status, text }.into());
         }
         Ok(serde_json::from_slice(&body)?)
     }

@@ -1,32 +1,32 @@
-//! The control door: what nobody can do through the APIs, as JSON over HTTP/1.1. It is never subject to faults.
+//! The control API, for setup and fault injection, as JSON over HTTP/1.1. Faults never apply to it.
 //!
 //! ```text
 //! GET    /now                                      milliseconds since the start, as in samples
 //! GET    /instances            POST /instances                    NewInstance -> InstanceView
 //! POST   /instances/ID/{terminate|stop|start|forget}
-//! PUT    /instances/ID/tags                        all of its tags anew
-//! PUT    /instances/ID/lifecycle                   what its Auto Scaling group wants of it: "InService", "Terminated", ...; null: it has no group
-//! POST   /instances/ID/scale-out                   it waits for its Auto Scaling group's launch hooks, and is terminated if one times out
-//! POST   /instances/ID/scale-in                    its Auto Scaling group takes it away: it waits for the group's hooks, and is terminated
-//! PUT    /instances/ID/interruption                what EC2 does with a spot instance in two minutes, as announced: "terminate", "stop", ...; null: nothing
-//! PUT    /scaling/NAME         ScalingOptions: makes an Auto Scaling group of the instances with its tag, or changes it
+//! PUT    /instances/ID/tags                        replaces all tags
+//! PUT    /instances/ID/lifecycle                   target state: "InService", "Terminated", ...; null: no group
+//! POST   /instances/ID/scale-out                   starts the launch hooks; a timeout terminates the instance
+//! POST   /instances/ID/scale-in                    runs the termination hooks, then terminates the instance
+//! PUT    /instances/ID/interruption                two-minute spot notice: "terminate", "stop", ...; null: none
+//! PUT    /scaling/NAME         ScalingOptions: creates or updates the Auto Scaling group of the tagged instances
 //! GET    /scaling/NAME         the LifecycleState of each of its instances, by id
-//! POST   /instances/ID/metadata  {address}         a metadata service of its own -> {address}
-//! PUT    /groups/NAME          GroupOptions -> GroupView: makes the group, or changes it
+//! POST   /instances/ID/metadata  {address}         starts a dedicated metadata service -> {address}
+//! PUT    /groups/NAME          GroupOptions -> GroupView: creates or updates the group
 //! GET    /groups/NAME/targets | counters | samples
-//! POST   /groups/NAME/reset                        counters from zero, samples from now
-//! POST   /groups/NAME/deregister {id, port}        as by DeregisterTargets: it drains
-//! POST   /groups/NAME/drop      {id, port}         the registration is gone at once, and requests are cut
+//! POST   /groups/NAME/reset                        resets counters and samples
+//! POST   /groups/NAME/deregister {id, port}        drains the target, like DeregisterTargets
+//! POST   /groups/NAME/drop      {id, port}         removes the target immediately, and aborts its requests
 //! POST   /balancers             NewBalancer -> BalancerView
 //! POST   /balancers/NAME/listeners  NewListener -> ListenerView
-//! DELETE /groups/NAME/listeners                    no listener sends to the group any more; theirs answer 503
+//! DELETE /groups/NAME/listeners                    detaches the group; its listeners respond with 503
 //! GET    /faults   POST /faults  Fault   DELETE /faults
-//! PUT    /rates                  [Rate]: how often calls may be made; none: as often as anybody likes
-//! PUT    /disrupted              ["eu-central-1a"]: zones that are out of order, for EC2's API
-//! PUT    /allowed                what roles may do, as in an IAM policy: ["ec2:DescribeInstances", "s3:*"]; null: everything
+//! PUT    /rates                  [Rate]: rate limits; empty: unlimited
+//! PUT    /disrupted              ["eu-central-1a"]: zones with an outage of EC2's API
+//! PUT    /allowed                IAM actions that roles may call: ["ec2:DescribeInstances", "s3:*"]; null: all
 //! PUT    /credentials            "valid" | "expired" | "missing"
-//! POST   /keys                   NewKey -> AccessKey: of a user, or of a session of a role, in this account or in another one
-//! POST   /roles/NAME/remake      the role is deleted, and another one is made with its name: keys of the first are gone
+//! POST   /keys                   NewKey -> AccessKey: for a user or a role session, in any account
+//! POST   /roles/NAME/remake      deletes and recreates the role, which invalidates its keys
 //! PUT    /objects/BUCKET/KEY     the bytes         DELETE /objects/BUCKET/KEY
 //! GET    /calls   DELETE /calls
 //! ```
@@ -45,7 +45,7 @@ use crate::{
     keys::Owner,
     plane::millis,
     query::decode,
-    refusal::Refusal,
+    api_error::ApiError,
     server::{listen, listen_for_metadata},
     shared::Shared,
     wire::{
@@ -54,12 +54,11 @@ use crate::{
     },
 };
 
-/// Longest request body.
 const BODY_LIMIT_BYTES: usize = 64 * 1024 * 1024;
 
 type Outcome = Result<Bytes, (StatusCode, String)>;
 
-/// Answers one call.
+/// Handles one request.
 pub(crate) async fn answer(
     shared: Arc<Shared>,
     request: Request<Incoming>,
@@ -102,13 +101,13 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         }
         (&Method::POST, []) => {
             let new: NewInstance = parse(body)?;
-            let made = shared.change(|cloud, now| Ok(cloud.launch(new, now)?.view(now)));
-            json(&made.map_err(refused)?)
+            let created = shared.change(|cloud, now| Ok(cloud.launch(new, now)?.view(now)));
+            json(&created.map_err(refused)?)
         }
         (&Method::PUT, [id, "tags"]) => {
             let tags = parse(body)?;
             let set = |cloud: &mut Cloud, now| {
-                cloud.instance_mut(id, now)?.made.tags = tags;
+                cloud.instance_mut(id, now)?.spec.tags = tags;
                 Ok(())
             };
             json(&shared.change(set).map_err(refused)?)
@@ -130,8 +129,8 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         (&Method::POST, [id, "metadata"]) => {
             let Listening { address } = parse(body)?;
             shared.change(|cloud, now| cloud.instance(id, now).map(drop)).map_err(refused)?;
-            let own = Some(Arc::from(*id));
-            let address = listen_for_metadata(shared, address, own).await.map_err(not_bound(address))?;
+            let instance = Some(Arc::from(*id));
+            let address = listen_for_metadata(shared, address, instance).await.map_err(not_bound(address))?;
             json(&Listening { address })
         }
         (&Method::POST, [id, word]) => match Act::of_word(word) {
@@ -148,8 +147,8 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
 fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body: &Bytes) -> Outcome {
     if (method, path) == (&Method::PUT, &[]) {
         let options: GroupOptions = parse(body)?;
-        let made = shared.change(|cloud, _| put_group(cloud, name, options));
-        return json(&made.map_err(refused)?);
+        let created = shared.change(|cloud, _| put_group(cloud, name, options));
+        return json(&created.map_err(refused)?);
     }
     let arn = shared.lock().cloud().group_named(name).map(|group| group.arn.clone()).map_err(refused)?;
     match (method, path) {
@@ -180,7 +179,7 @@ fn groups(shared: &Arc<Shared>, method: &Method, name: &str, path: &[&str], body
     }
 }
 
-fn put_group(cloud: &mut Cloud, name: &str, options: GroupOptions) -> Result<GroupView, Refusal> {
+fn put_group(cloud: &mut Cloud, name: &str, options: GroupOptions) -> Result<GroupView, ApiError> {
     let known = cloud.group_named(name).map(|group| group.arn.clone());
     let group = match known {
         Ok(arn) => {
@@ -200,7 +199,7 @@ fn targets(shared: &Shared, arn: &str) -> Vec<TargetView> {
     let known = group.targets.iter().filter(|target| !target.is_gone(now));
     let view = known.map(|target| {
         let state = world.cloud().state(group, target, now);
-        let (state, reason, _) = state.told();
+        let (state, reason, _) = state.api_fields();
         TargetView {
             id: target.id.clone(),
             port: target.port,
@@ -216,11 +215,11 @@ async fn balancers(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
     match (method, path) {
         (&Method::POST, []) => {
             let new: NewBalancer = parse(body)?;
-            let made = shared.change(|cloud, _| {
-                let made = cloud.make_balancer(new)?;
-                Ok(BalancerView { name: made.name.clone(), arn: made.arn.clone() })
+            let created = shared.change(|cloud, _| {
+                let created = cloud.make_balancer(new)?;
+                Ok(BalancerView { name: created.name.clone(), arn: created.arn.clone() })
             });
-            json(&made.map_err(refused)?)
+            json(&created.map_err(refused)?)
         }
         (&Method::POST, [balancer, "listeners"]) => {
             let NewListener { address, group } = parse(body)?;
@@ -298,7 +297,7 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
     json(&())
 }
 
-fn make_key(shared: &Shared, NewKey { account, role, name }: NewKey) -> Result<AccessKey, Refusal> {
+fn make_key(shared: &Shared, NewKey { account, role, name }: NewKey) -> Result<AccessKey, ApiError> {
     let now = shared.now();
     let mut world = shared.lock();
     let settings = &world.cloud().settings;
@@ -313,7 +312,7 @@ fn no_such_call(method: &Method, path: &[&str]) -> Outcome {
     Err((StatusCode::NOT_FOUND, format!("no such call: {method} .../{}", path.join("/"))))
 }
 
-fn refused(Refusal { code, message, .. }: Refusal) -> (StatusCode, String) {
+fn refused(ApiError { code, message, .. }: ApiError) -> (StatusCode, String) {
     (StatusCode::CONFLICT, format!("{code}: {message}"))
 }
 

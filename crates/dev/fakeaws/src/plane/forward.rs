@@ -1,4 +1,4 @@
-//! What a listener does with a request: one target gets it, once.
+//! The ALB listener, which forwards each request to one target and never retries.
 
 use std::{
     convert::Infallible,
@@ -25,31 +25,31 @@ pub(crate) async fn forward(
     request: Request<Incoming>,
     caller: SocketAddr,
 ) -> Result<Response<ResponseBody>, Infallible> {
-    let Some(Picked { group, way, flight, idle_timeout, is_late }) = pick(&shared, &listener) else {
+    let Some(Picked { group, route, flight, idle_timeout, idle_expired }) = pick(&shared, &listener) else {
         return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, "no target is healthy"));
     };
     let idle = Idle::default();
-    let watch = watch(idle.clone(), idle_timeout, way.cut.clone(), is_late.clone());
+    let watch = watch(idle.clone(), idle_timeout, route.cut.clone(), idle_expired.clone());
     let request = request.map(|body| Watched::new(body, idle.clone(), None));
-    let answer = pass(way, flight, request, caller).await;
-    let is_targets = answer.extensions().get::<Answered>().is_some();
-    if !is_targets && is_late.load(Ordering::SeqCst) {
+    let response = pass(route, flight, request, caller).await;
+    let is_from_target = response.extensions().get::<Answered>().is_some();
+    if !is_from_target && idle_expired.load(Ordering::SeqCst) {
         return Ok(refuse(StatusCode::GATEWAY_TIMEOUT, "the target did not answer in time"));
     }
-    if is_targets && answer.status().is_server_error() {
+    if is_from_target && response.status().is_server_error() {
         shared.lock().plane.answered_5xx(&group);
     }
-    Ok(answer.map(|body| Watched::new(body, idle, Some(watch)).boxed_unsync()))
+    Ok(response.map(|body| Watched::new(body, idle, Some(watch)).boxed_unsync()))
 }
 
 /// A request that was given a target.
 pub(super) struct Picked {
     group: String,
-    pub(super) way: Route,
+    pub(super) route: Route,
     pub(super) flight: InFlight,
     idle_timeout: Duration,
-    /// Whether it was cut because nothing passed for too long.
-    is_late: Arc<AtomicBool>,
+    /// Whether the idle timeout aborted the request.
+    idle_expired: Arc<AtomicBool>,
 }
 
 pub(super) fn pick(shared: &Arc<Shared>, listener: &str) -> Option<Picked> {
@@ -60,29 +60,29 @@ pub(super) fn pick(shared: &Arc<Shared>, listener: &str) -> Option<Picked> {
     let idle_timeout = cloud.balancer(&listener.balancer).ok()?.idle_timeout;
     let group = listener.group.clone();
     let (member, Route { address, cut }) = plane.pick(cloud, &group, now)?;
-    let is_late = Arc::new(AtomicBool::new(false));
-    let of_flight = shared.clone();
-    let ended_in = group.clone();
-    let late = is_late.clone();
+    let idle_expired = Arc::new(AtomicBool::new(false));
+    let state = shared.clone();
+    let group_arn = group.clone();
+    let expired = idle_expired.clone();
     let flight = InFlight::new(move |end| {
-        let timed_out = end == End::Cut && late.load(Ordering::SeqCst);
-        of_flight.lock().plane.ended(&ended_in, member, end, timed_out);
+        let timed_out = end == End::Cut && expired.load(Ordering::SeqCst);
+        state.lock().plane.ended(&group_arn, member, end, timed_out);
     });
-    // Of this request alone, so that it can be cut without the others.
-    let way = Route { address, cut: cut.child_token() };
-    Some(Picked { group, way, flight, idle_timeout, is_late })
+    // A child token lets this request be aborted without the others.
+    let route = Route { address, cut: cut.child_token() };
+    Some(Picked { group, route, flight, idle_timeout, idle_expired })
 }
 
-/// Cuts the request when nothing has passed for so long.
+/// Aborts the request once it has been idle for `timeout`.
 fn watch(
     idle: Idle,
     timeout: Duration,
     cut: CancellationToken,
-    is_late: Arc<AtomicBool>,
+    idle_expired: Arc<AtomicBool>,
 ) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
-        idle.lasts(timeout).await;
-        is_late.store(true, Ordering::SeqCst);
+        idle.wait_for_timeout(timeout).await;
+        idle_expired.store(true, Ordering::SeqCst);
         cut.cancel();
     }))
 }

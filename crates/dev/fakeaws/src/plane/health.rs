@@ -1,4 +1,4 @@
-//! Health checks: asks a target again and again, as long as it is registered.
+//! Periodic health checks of registered targets.
 
 use std::sync::Arc;
 
@@ -9,26 +9,26 @@ use localbalancer::http::send;
 use tokio::net::TcpStream;
 
 use crate::{
-    cloud::{Check, Failure, Plan, Stay},
+    cloud::{Check, Failure, Plan, RegistrationId},
     shared::Shared,
     wire::CheckBy,
 };
 
-/// Checks one target until its stay is over.
-pub(crate) async fn check(shared: Arc<Shared>, group: String, stay: Stay) {
+/// Checks one target until its registration ends.
+pub(crate) async fn check(shared: Arc<Shared>, group: String, registration_id: RegistrationId) {
     loop {
         let now = shared.now();
-        let plan = shared.lock().cloud().plan(&group, stay, now);
+        let plan = shared.lock().cloud().plan(&group, registration_id, now);
         let pause = match plan {
             Plan::End => return,
             Plan::Wait(time) => time,
             Plan::Idle(time) => {
-                shared.checked(&group, stay, None);
+                shared.checked(&group, registration_id, None);
                 time
             }
             Plan::Check(check) => {
-                let asked = tokio::time::timeout(check.timeout, ask(&check)).await;
-                shared.checked(&group, stay, Some(asked.unwrap_or(Err(Failure::Timeout))));
+                let result = tokio::time::timeout(check.timeout, probe(&check)).await;
+                shared.checked(&group, registration_id, Some(result.unwrap_or(Err(Failure::Timeout))));
                 check.interval
             }
         };
@@ -36,7 +36,7 @@ pub(crate) async fn check(shared: Arc<Shared>, group: String, stay: Stay) {
     }
 }
 
-async fn ask(check: &Check) -> Result<(), Failure> {
+async fn probe(check: &Check) -> Result<(), Failure> {
     match check.by {
         CheckBy::Tcp => TcpStream::connect(check.address).await.map(drop).map_err(|_| Failure::Broken),
         CheckBy::Http => {

@@ -1,4 +1,4 @@
-//! For how long nothing has passed in either direction of a request.
+//! Tracks how long a request has been idle in both directions.
 
 use std::{
     pin::Pin,
@@ -12,7 +12,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-/// When something passed last.
+/// The time of the last activity.
 #[derive(Debug, Clone)]
 pub(crate) struct Idle(Arc<Mutex<Instant>>);
 
@@ -23,12 +23,12 @@ impl Default for Idle {
 }
 
 impl Idle {
-    fn passed(&self) {
+    fn touch(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
-    /// Ends when nothing has passed for so long.
-    pub(crate) async fn lasts(&self, time: Duration) {
+    /// Resolves after `time` without activity.
+    pub(crate) async fn wait_for_timeout(&self, time: Duration) {
         loop {
             let until = *self.0.lock().unwrap_or_else(PoisonError::into_inner) + time;
             if until <= Instant::now() {
@@ -39,11 +39,11 @@ impl Idle {
     }
 }
 
-/// A body of which it is noted when a part of it passes.
+/// A body that records each frame as activity.
 pub(crate) struct Watched<B> {
     inner: B,
     idle: Idle,
-    /// Ends with the body.
+    /// The timeout task, which is aborted when the body is dropped.
     _watch: Option<AbortOnDropHandle<()>>,
 }
 
@@ -62,7 +62,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Watched<B> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
-        self.idle.passed();
+        self.idle.touch();
         Poll::Ready(frame)
     }
 
@@ -84,19 +84,19 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
-    async fn whatever_passes_starts_the_time_anew() {
+    async fn each_frame_resets_the_idle_timeout() {
         let idle = Idle::default();
         let began = Instant::now();
-        let parts = idle.clone();
-        let passing = tokio::spawn(async move {
+        let activity = idle.clone();
+        let sender = tokio::spawn(async move {
             for _ in 0..5 {
                 tokio::time::sleep(SECOND).await;
-                let body = Watched::new(Full::new(Bytes::from_static(b"part")), parts.clone(), None);
+                let body = Watched::new(Full::new(Bytes::from_static(b"part")), activity.clone(), None);
                 assert_eq!(body.collect().await.unwrap().to_bytes(), "part");
             }
         });
-        idle.lasts(3 * SECOND).await;
+        idle.wait_for_timeout(3 * SECOND).await;
         assert_eq!(began.elapsed(), 8 * SECOND);
-        passing.await.unwrap();
+        sender.await.unwrap();
     }
 }

@@ -1,6 +1,6 @@
-//! The data plane: requests in flight, what became of them, and how many targets there were for them.
+//! The data plane: in-flight requests, their outcomes, and the history of target states.
 
-pub(crate) mod carry;
+pub(crate) mod nlb;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idle;
@@ -15,30 +15,30 @@ use crate::{
     wire::{Counters, Sample},
 };
 
-/// How many changes of a group are remembered.
+/// Maximum number of samples per group.
 const SAMPLES_LIMIT: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Plane {
-    groups: BTreeMap<String, OfGroup>,
-    members: BTreeMap<Member, OfMember>,
+    groups: BTreeMap<String, GroupTraffic>,
+    members: BTreeMap<Member, MemberTraffic>,
 }
 
 #[derive(Debug, Default)]
-struct OfGroup {
+struct GroupTraffic {
     turn: usize,
     counters: Counters,
     samples: Vec<Sample>,
 }
 
 #[derive(Debug, Default)]
-struct OfMember {
+struct MemberTraffic {
     in_flight: u32,
     cut: CancellationToken,
 }
 
 impl Plane {
-    /// Chooses, in turn, where a request for the group with this ARN goes.
+    /// Chooses a target of the group by round robin.
     pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Now) -> Option<(Member, Route)> {
         let (targets, healthy) = cloud.routable(arn, now);
         let group = self.groups.entry(arn.to_owned()).or_default();
@@ -50,12 +50,12 @@ impl Plane {
         group.counters.failed_open += u64::from(!healthy);
         group.turn = (group.turn + 1) % targets.len();
         let (member, address) = targets[group.turn];
-        let of_member = self.members.entry(member).or_default();
-        of_member.in_flight += 1;
-        Some((member, Route { address, cut: of_member.cut.clone() }))
+        let traffic = self.members.entry(member).or_default();
+        traffic.in_flight += 1;
+        Some((member, Route { address, cut: traffic.cut.clone() }))
     }
 
-    /// A request came to its end; with `timed_out` it was cut because nothing passed.
+    /// Records a request's outcome. `timed_out` means that the idle timeout aborted it.
     pub(crate) fn ended(&mut self, arn: &str, member: Member, end: End, timed_out: bool) {
         let counters = &mut self.groups.entry(arn.to_owned()).or_default().counters;
         *match end {
@@ -67,38 +67,38 @@ impl Plane {
             End::Cut => &mut counters.cut,
             End::CallerGone => &mut counters.caller_gone,
         } += 1;
-        if let Some(of_member) = self.members.get_mut(&member) {
-            of_member.in_flight -= 1;
-            if of_member.cut.is_cancelled() && of_member.in_flight == 0 {
+        if let Some(traffic) = self.members.get_mut(&member) {
+            traffic.in_flight -= 1;
+            if traffic.cut.is_cancelled() && traffic.in_flight == 0 {
                 self.members.remove(&member);
             }
         }
     }
 
-    /// A target answered with a status of 500 or above.
+    /// Counts a 5xx response from a target.
     pub(crate) fn answered_5xx(&mut self, arn: &str) {
         self.groups.entry(arn.to_owned()).or_default().counters.target_5xx += 1;
     }
 
-    /// A target is gone: its requests are cut.
+    /// Aborts the requests of a removed target.
     pub(crate) fn cut(&mut self, member: Member) {
-        if let Some(of_member) = self.members.get_mut(&member) {
-            of_member.cut.cancel();
-            if of_member.in_flight == 0 {
+        if let Some(traffic) = self.members.get_mut(&member) {
+            traffic.cut.cancel();
+            if traffic.in_flight == 0 {
                 self.members.remove(&member);
             }
         }
     }
 
     pub(crate) fn in_flight(&self, member: Member) -> u32 {
-        self.members.get(&member).map_or(0, |of_member| of_member.in_flight)
+        self.members.get(&member).map_or(0, |traffic| traffic.in_flight)
     }
 
     pub(crate) fn counters(&self, arn: &str) -> Counters {
         self.groups.get(arn).map(|group| group.counters).unwrap_or_default()
     }
 
-    /// Counts from zero, and forgets all samples but the last.
+    /// Resets the counters, and keeps only the latest sample.
     pub(crate) fn reset(&mut self, arn: &str) {
         if let Some(group) = self.groups.get_mut(arn) {
             group.counters = Counters::default();
@@ -110,7 +110,7 @@ impl Plane {
         self.groups.get(arn).map(|group| group.samples.clone()).unwrap_or_default()
     }
 
-    /// Writes down how many targets are in which state, where that has changed.
+    /// Records a sample for each group whose target counts have changed.
     pub(crate) fn sample(&mut self, cloud: &Cloud, now: Now) {
         for group in &cloud.groups {
             let samples = &mut self.groups.entry(group.arn.clone()).or_default().samples;

@@ -1,69 +1,69 @@
-//! Faults on demand, and what was called.
+//! Injected faults, rate limits and call counts.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A fault that is made on demand.
+/// A fault to inject into matching calls.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// Which calls: as in an IAM policy, `elasticloadbalancing:RegisterTargets`, `ec2:*` or `*`. Calls of the metadata
-    /// service are `imds:` and the path without `latest/`, as `imds:meta-data/instance-id`.
+    /// An IAM action pattern: `elasticloadbalancing:RegisterTargets`, `ec2:*` or `*`. For the metadata service, use
+    /// `imds:` and the path without `latest/`, such as `imds:meta-data/instance-id`.
     pub action: String,
-    /// Whose calls: an instance id or an access key id. When left out, everybody's.
+    /// An instance id or access key id. The default is all callers.
     #[serde(default)]
     pub caller: Option<String>,
-    /// So many such calls go well first.
+    /// The number of matching calls to skip first.
     #[serde(default)]
     pub after: u32,
-    /// For so many calls. When left out, for all.
+    /// The number of calls to affect. The default is unlimited.
     #[serde(default)]
     pub calls: Option<u32>,
-    /// For so long. When left out, until the faults are cleared.
+    /// The fault's duration. By default it lasts until faults are cleared.
     #[serde(default)]
     pub for_ms: Option<u64>,
-    /// What happens to them.
+    /// The effect on a call.
     pub kind: FaultKind,
 }
 
 impl Fault {
-    /// A fault of these calls, whoever makes them, until it is cleared.
+    /// A fault that affects all callers of `action` until it is cleared.
     #[must_use]
     pub fn of(action: &str, kind: FaultKind) -> Self {
         Self { action: action.to_owned(), caller: None, after: 0, calls: None, for_ms: None, kind }
     }
 
-    /// Only for so many calls.
+    /// Limits the number of affected calls.
     #[must_use]
     pub fn calls(self, calls: u32) -> Self {
         Self { calls: Some(calls), ..self }
     }
 
-    /// Only after so many calls that go well.
+    /// Skips the first matching calls.
     #[must_use]
     pub fn after(self, calls: u32) -> Self {
         Self { after: calls, ..self }
     }
 
-    /// Only for so long.
+    /// Limits the duration.
     #[must_use]
     pub fn lasting(self, time: Duration) -> Self {
         Self { for_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)), ..self }
     }
 
-    /// Only calls of this instance, or with this access key.
+    /// Limits the fault to one instance or access key.
     #[must_use]
     pub fn by(self, caller: &str) -> Self {
         Self { caller: Some(caller.to_owned()), ..self }
     }
 }
 
-/// What happens to a call.
+/// The effect of a fault on a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// Throttled, in the service's own words, without effect.
+    /// The service's throttling error, without effect.
     Throttle,
     /// 500, without effect.
     Error,
@@ -71,50 +71,50 @@ pub enum FaultKind {
     Unavailable,
     /// 502 with a page of HTML, without effect.
     Html,
-    /// Waits so long, and is then carried out.
+    /// Executes the call after a delay.
     Slow {
         /// How long, in milliseconds.
         ms: u64,
     },
-    /// Answered from the state of so long ago. Changes are carried out as ever.
+    /// Reads from an old snapshot. Writes are applied normally.
     Stale {
         /// How long ago, in milliseconds.
         ms: u64,
     },
-    /// Carried out; the connection is cut in the middle of the answer.
+    /// Executes the call, then closes the connection in the middle of the response.
     CutAnswer,
-    /// Carried out; the connection is closed without an answer.
+    /// Executes the call, then closes the connection without a response.
     LoseAnswer,
-    /// The connection is closed without an effect and without an answer.
+    /// Closes the connection without executing the call.
     Drop,
     /// The credentials have expired.
     Expired,
-    /// The credentials' key is gone.
+    /// The access key is unknown.
     Invalid,
-    /// The caller may not do this.
+    /// The caller lacks permission.
     Denied,
 }
 
-/// How often calls may be made before they are throttled.
+/// A rate limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Rate {
-    /// Which calls, whoever makes them: each as in a [`Fault`]. All of them together have this rate.
+    /// Action patterns, as in a [`Fault`]. All matching calls of all callers share the limit.
     pub actions: Vec<String>,
-    /// So many at once.
+    /// The bucket size.
     pub burst: u32,
-    /// So many in a second, in the long run.
+    /// The refill rate.
     pub per_second: u32,
 }
 
 impl Rate {
-    /// Of these calls together.
+    /// A limit that these actions share.
     #[must_use]
     pub fn of(actions: &[&str], burst: u32, per_second: u32) -> Self {
         Self { actions: actions.iter().map(|action| (*action).to_owned()).collect(), burst, per_second }
     }
 
-    /// What AWS takes from one account in one region, whoever calls. Before 2026 its load balancers took 40 questions at once, and 10 a second.
+    /// AWS's limits per account and region. Before 2026, ELB allowed a burst of 40 reads and 10 per second.
     #[must_use]
     pub fn all_of_aws() -> Vec<Self> {
         let changes = ["elasticloadbalancing:RegisterTargets", "elasticloadbalancing:DeregisterTargets"];
@@ -128,14 +128,14 @@ impl Rate {
     }
 }
 
-/// What the metadata service hands out as the credentials of a role.
+/// The kind of role credentials that the metadata service issues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Credentials {
-    /// Good ones.
+    /// Valid credentials.
     #[default]
     Valid,
-    /// Ones that have expired; those that were handed out before have expired too.
+    /// Expired credentials. Those issued earlier expire too.
     Expired,
     /// None, as if the instance had no role.
     Missing,
@@ -148,13 +148,13 @@ pub struct CallCount {
     pub caller: String,
     /// The action, as in an IAM policy.
     pub action: String,
-    /// How often it was called.
+    /// All calls.
     pub calls: u64,
-    /// How many of these were answered with a fault that was made on demand.
+    /// Calls that got an injected fault.
     pub faulted: u64,
-    /// How many of these were throttled because there were too many.
+    /// Calls that exceeded a rate limit.
     pub throttled: u64,
-    /// How many of these were made with credentials that had expired.
+    /// Calls with expired credentials.
     #[serde(default)]
     pub expired: u64,
 }

@@ -1,4 +1,4 @@
-//! Auto Scaling groups, and other ways in which instances are taken away.
+//! Auto Scaling groups and lifecycle hooks.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use super::millis;
 /// The tag by which an instance belongs to an Auto Scaling group: its value is the group's name.
 pub const SCALING_TAG: &str = "aws:autoscaling:groupName";
 
-/// How an Auto Scaling group treats its instances.
+/// The settings of an Auto Scaling group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScalingOptions {
-    /// What an instance waits for before it is terminated.
+    /// The hooks that delay an instance's termination.
     pub hooks: Vec<TerminationHook>,
     /// The hooks that delay a new instance before it is in service.
     pub launch_hooks: Vec<LaunchHook>,
-    /// How long it takes until an instance waits, as where the group drains targets that it has registered itself.
+    /// The delay before the termination hooks start. On AWS, the group drains the targets that it registered first.
     #[serde(rename = "before_hooks_ms", with = "millis")]
     pub before_hooks: Duration,
-    /// Its health check type is ELB.
+    /// Whether the health check type is ELB.
     pub checks_balancer: bool,
 }
 
@@ -28,12 +28,11 @@ pub struct ScalingOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TerminationHook {
-    /// Its name.
     pub name: String,
     /// How long an instance waits after the last heartbeat.
     #[serde(rename = "timeout_ms", with = "millis")]
     pub timeout: Duration,
-    /// The ARN of who is notified.
+    /// The ARN of the notification target.
     pub notifies: Option<String>,
 }
 
@@ -41,7 +40,6 @@ pub struct TerminationHook {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LaunchHook {
-    /// Its name.
     pub name: String,
     /// How long an instance waits after its launch or the last heartbeat.
     #[serde(rename = "timeout_ms", with = "millis")]

@@ -1,11 +1,11 @@
-//! The example of this crate: what a test does to have a cloud.
+//! An example of how a test sets up a fake AWS account.
 
 use fakeaws::{Fault, FaultKind, GroupOptions, NewBalancer, NewInstance, NewListener, Options, Server};
 
-use crate::stage::get;
+use crate::fixture::get;
 
 #[tokio::test]
-async fn a_test_has_a_cloud_of_its_own() -> Result<(), Box<dyn std::error::Error>> {
+async fn example_sets_up_an_instance_and_a_balancer() -> Result<(), Box<dyn std::error::Error>> {
     let server = Server::start(Options::default()).await?; // stops when it is dropped
     let control = server.control();
     let host = NewInstance {
@@ -21,11 +21,11 @@ async fn a_test_has_a_cloud_of_its_own() -> Result<(), Box<dyn std::error::Error
     let front = control.listen("front", &listener).await?;
     assert_eq!(get(front.address, "/").await?.status, 503, "no target is registered yet");
 
-    // Agents get: AWS_ENDPOINT_URL, or AWS_ENDPOINT_URL_EC2 and so on, = server.api_url();
-    // AWS_EC2_METADATA_SERVICE_ENDPOINT = http://{metadata}; group.arn goes into their configuration. Where they have addresses of their own
-    // to call from, one metadata service does for all: server.metadata_url().
+    // To configure an agent, set AWS_ENDPOINT_URL (or AWS_ENDPOINT_URL_EC2 and so on) to server.api_url(), set
+    // AWS_EC2_METADATA_SERVICE_ENDPOINT to http://{metadata}, and put group.arn in its configuration. Agents with
+    // distinct source addresses can share server.metadata_url().
     let metadata = control.open_metadata(&web.id, "127.0.0.1:0".parse()?).await?;
-    assert_eq!(get(metadata, "/latest/meta-data/instance-id").await?.status, 401, "a token comes first");
+    assert_eq!(get(metadata, "/latest/meta-data/instance-id").await?.status, 401, "a token is required");
     assert!(group.arn.contains("targetgroup/web/"), "{}", group.arn);
 
     control.add_fault(&Fault::of("elasticloadbalancing:*", FaultKind::Throttle).calls(3)).await?;

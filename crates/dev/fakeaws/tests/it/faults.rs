@@ -1,19 +1,19 @@
-//! Faults on demand.
+//! Tests fault injection.
 
 use std::time::{Duration, Instant};
 
 use fakeaws::{Credentials, Fault, FaultKind, GroupOptions, NewInstance, NewKey, Options, Rate, Server};
 
-use crate::stage::{Stage, request};
+use crate::fixture::{Fixture, request};
 
 const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 
 #[tokio::test]
-async fn each_service_fails_in_its_own_words() {
-    let stage = Stage::new().await;
+async fn faults_use_service_specific_error_codes() {
+    let fixture = Fixture::new().await;
     let elb = "Action=DescribeTargetGroups";
     let ec2 = "Action=DescribeInstances";
-    for (kind, of_elb, of_ec2) in [
+    for (kind, elb_error, ec2_error) in [
         (FaultKind::Throttle, (400, "Throttling"), (503, "RequestLimitExceeded")),
         (FaultKind::Error, (500, "InternalFailure"), (500, "InternalError")),
         (FaultKind::Unavailable, (503, "ServiceUnavailable"), (503, "Unavailable")),
@@ -21,44 +21,44 @@ async fn each_service_fails_in_its_own_words() {
         (FaultKind::Expired, (403, "ExpiredToken"), (400, "RequestExpired")),
         (FaultKind::Denied, (403, "AccessDenied"), (403, "UnauthorizedOperation")),
     ] {
-        stage.control.add_fault(&Fault::of("*", kind).calls(2)).await.unwrap();
-        assert_eq!(stage.elb(elb).await.error(), of_elb);
-        let raw = stage.ec2(ec2).await;
-        assert_eq!(raw.error(), of_ec2);
+        fixture.control.add_fault(&Fault::of("*", kind).calls(2)).await.unwrap();
+        assert_eq!(fixture.elb(elb).await.error(), elb_error);
+        let raw = fixture.ec2(ec2).await;
+        assert_eq!(raw.error(), ec2_error);
         assert_eq!(raw.body.contains("ec2:DescribeInstances"), kind == FaultKind::Denied, "{}", raw.body);
-        assert_eq!((stage.elb(elb).await.status, stage.ec2(ec2).await.status), (200, 200));
+        assert_eq!((fixture.elb(elb).await.status, fixture.ec2(ec2).await.status), (200, 200));
     }
-    assert_eq!(stage.control.faults().await.unwrap(), []);
-    let calls = stage.control.calls().await.unwrap();
+    assert_eq!(fixture.control.faults().await.unwrap(), []);
+    let calls = fixture.control.calls().await.unwrap();
     let counted = calls.iter().find(|count| count.action == "ec2:DescribeInstances").unwrap();
     assert_eq!((counted.calls, counted.faulted), (12, 6));
 }
 
 #[tokio::test]
-async fn calls_above_their_rate_are_throttled_and_counted() {
-    let stage = Stage::new().await;
+async fn excess_calls_are_throttled_and_counted() {
+    let fixture = Fixture::new().await;
     let rate = Rate::of(&["elasticloadbalancing:Describe*"], 2, 0);
-    stage.control.set_rates(&[rate]).await.unwrap();
+    fixture.control.set_rates(&[rate]).await.unwrap();
     let form = "Action=DescribeTargetGroups";
-    assert_eq!((stage.elb(form).await.status, stage.elb(form).await.status), (200, 200));
-    assert_eq!(stage.elb(form).await.error(), (400, "Throttling"));
-    assert_eq!(stage.ec2("Action=DescribeInstances").await.status, 200);
-    let calls = stage.control.calls().await.unwrap();
+    assert_eq!((fixture.elb(form).await.status, fixture.elb(form).await.status), (200, 200));
+    assert_eq!(fixture.elb(form).await.error(), (400, "Throttling"));
+    assert_eq!(fixture.ec2("Action=DescribeInstances").await.status, 200);
+    let calls = fixture.control.calls().await.unwrap();
     let counted =
         calls.iter().find(|count| count.action == "elasticloadbalancing:DescribeTargetGroups").unwrap();
     assert_eq!((counted.calls, counted.faulted, counted.throttled), (3, 0, 1));
-    stage.control.set_rates(&[]).await.unwrap();
-    assert_eq!(stage.elb(form).await.status, 200);
+    fixture.control.set_rates(&[]).await.unwrap();
+    assert_eq!(fixture.elb(form).await.status, 200);
 }
 
 #[tokio::test]
-async fn an_account_has_the_rates_of_aws_unless_it_is_told_otherwise() {
+async fn default_rate_limits_match_aws() {
     let server = Server::start(Options::default()).await.unwrap();
-    let stage = Stage { control: server.control(), server };
+    let fixture = Fixture { control: server.control(), server };
     let form = "Action=DescribeTargetGroups";
     let began = Instant::now();
     let mut admitted = 0;
-    while stage.elb(form).await.status == 200 {
+    while fixture.elb(form).await.status == 200 {
         admitted += 1;
     }
     let refilled = 50 * (began.elapsed().as_secs() + 1);
@@ -66,14 +66,14 @@ async fn an_account_has_the_rates_of_aws_unless_it_is_told_otherwise() {
 }
 
 #[tokio::test]
-async fn an_answer_can_be_lost_or_cut_after_the_change_and_a_call_before_it() {
-    let stage = Stage::new().await;
-    let group = stage.control.put_group("web", &GroupOptions::default()).await.unwrap();
-    let id = stage.control.launch(&NewInstance::default()).await.unwrap().id;
+async fn write_applies_unless_the_request_is_dropped() {
+    let fixture = Fixture::new().await;
+    let group = fixture.control.put_group("web", &GroupOptions::default()).await.unwrap();
+    let id = fixture.control.launch(&NewInstance::default()).await.unwrap().id;
     for (port, kind, applied) in
         [(1, FaultKind::Drop, false), (2, FaultKind::LoseAnswer, true), (3, FaultKind::CutAnswer, true)]
     {
-        stage
+        fixture
             .control
             .add_fault(&Fault::of("elasticloadbalancing:RegisterTargets", kind).calls(1))
             .await
@@ -82,72 +82,72 @@ async fn an_answer_can_be_lost_or_cut_after_the_change_and_a_call_before_it() {
             "Version=2015-12-01&Action=RegisterTargets&TargetGroupArn={}&Targets.member.1.Id={id}&Targets.member.1.Port={port}",
             group.arn
         );
-        let answer = stage.query(&form).await;
+        let answer = fixture.query(&form).await;
         assert!(answer.is_err(), "{kind:?}: {answer:?}");
-        let there = stage.control.targets("web").await.unwrap().iter().any(|target| target.port == port);
-        assert_eq!(there, applied, "{kind:?}");
+        let is_registered = fixture.control.targets("web").await.unwrap().iter().any(|target| target.port == port);
+        assert_eq!(is_registered, applied, "{kind:?}");
     }
 }
 
 #[tokio::test]
-async fn slow_and_stale_answers_are_late_and_old() {
-    let stage = Stage::new().await;
-    let group = stage.control.put_group("web", &GroupOptions::default()).await.unwrap();
-    let id = stage.control.launch(&NewInstance::default()).await.unwrap().id;
-    stage.control.add_fault(&Fault::of(HEALTH, FaultKind::Slow { ms: 100 }).calls(1)).await.unwrap();
+async fn slow_fault_delays_and_stale_fault_reads_old_state() {
+    let fixture = Fixture::new().await;
+    let group = fixture.control.put_group("web", &GroupOptions::default()).await.unwrap();
+    let id = fixture.control.launch(&NewInstance::default()).await.unwrap().id;
+    fixture.control.add_fault(&Fault::of(HEALTH, FaultKind::Slow { ms: 100 }).calls(1)).await.unwrap();
     let began = Instant::now();
-    assert_eq!(stage.health(&group, &id, 80).await.1, "Target.NotRegistered");
+    assert_eq!(fixture.health(&group, &id, 80).await.1, "Target.NotRegistered");
     assert!(began.elapsed() >= Duration::from_millis(100));
 
-    stage.change("RegisterTargets", &group, &id, Some(80)).await;
+    fixture.change("RegisterTargets", &group, &id, Some(80)).await;
     let stale = Fault::of(HEALTH, FaultKind::Stale { ms: 60_000 });
-    stage.control.add_fault(&stale).await.unwrap();
-    let gone = stage.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
+    fixture.control.add_fault(&stale).await.unwrap();
+    let gone = fixture.elb(&format!("Action=DescribeTargetHealth&TargetGroupArn={}", group.arn)).await;
     assert_eq!(gone.error(), (400, "TargetGroupNotFound"), "a minute ago there was no group: {}", gone.body);
-    stage.control.clear_faults().await.unwrap();
-    assert_eq!(stage.health(&group, &id, 80).await.1, "Target.NotInUse");
+    fixture.control.clear_faults().await.unwrap();
+    assert_eq!(fixture.health(&group, &id, 80).await.1, "Target.NotInUse");
 }
 
 #[tokio::test]
-async fn credentials_expire_and_are_missing_on_demand_and_tell_who_calls() {
-    let stage = Stage::new().await;
+async fn role_credentials_follow_mode_and_permissions() {
+    let fixture = Fixture::new().await;
     let new = NewInstance { role: Some("host".to_owned()), ..NewInstance::default() };
-    let id = stage.control.launch(&new).await.unwrap().id;
-    let key = async || stage.credentials(&id).await;
+    let id = fixture.control.launch(&new).await.unwrap().id;
+    let key = async || fixture.credentials(&id).await;
     let good = key().await.expect("good credentials");
     let arn = format!("arn:aws:sts::123456789012:assumed-role/host/{id}");
-    assert_eq!(stage.identity(&good).await.text("Arn"), Some(arn.as_str()));
-    stage.control.set_credentials(Credentials::Expired).await.unwrap();
-    assert_eq!(stage.identity(&good).await.error(), (403, "ExpiredToken"));
-    let late = key().await.expect("credentials that have expired");
-    assert_eq!(stage.identity(&late).await.error(), (403, "ExpiredToken"));
-    stage.control.set_credentials(Credentials::Missing).await.unwrap();
+    assert_eq!(fixture.identity(&good).await.text("Arn"), Some(arn.as_str()));
+    fixture.control.set_credentials(Credentials::Expired).await.unwrap();
+    assert_eq!(fixture.identity(&good).await.error(), (403, "ExpiredToken"));
+    let expired = key().await.expect("credentials that have expired");
+    assert_eq!(fixture.identity(&expired).await.error(), (403, "ExpiredToken"));
+    fixture.control.set_credentials(Credentials::Missing).await.unwrap();
     assert_eq!(key().await, None);
-    stage.control.set_credentials(Credentials::Valid).await.unwrap();
+    fixture.control.set_credentials(Credentials::Valid).await.unwrap();
     let own = key().await.expect("good credentials");
-    assert_eq!(stage.identity(&own).await.status, 200);
-    stage.control.allow(Some(&["ec2:Describe*"])).await.unwrap();
+    assert_eq!(fixture.identity(&own).await.status, 200);
+    fixture.control.allow(Some(&["ec2:Describe*"])).await.unwrap();
     let signed = |key: &str| {
         format!("AWS4-HMAC-SHA256 Credential={key}/20260101/eu-central-1/any/aws4_request, Signature=0")
     };
-    let may = async |key: &str, form: &str| {
-        let url = stage.server.api_url();
+    let call_as = async |key: &str, form: &str| {
+        let url = fixture.server.api_url();
         request(&url, "POST", "/", &[("authorization", &signed(key))], form.to_owned()).await.unwrap()
     };
     let instances = "Version=2016-11-15&Action=DescribeInstances";
     let groups = "Version=2015-12-01&Action=DescribeTargetGroups";
-    assert_eq!(may(&own.id, instances).await.status, 200);
-    let denied = may(&own.id, groups).await;
+    assert_eq!(call_as(&own.id, instances).await.status, 200);
+    let denied = call_as(&own.id, groups).await;
     assert_eq!(denied.error(), (403, "AccessDenied"));
     assert!(denied.body.contains("perform: elasticloadbalancing:DescribeTargetGroups"), "{}", denied.body);
-    assert_eq!(may("AKIDOTHER", groups).await.status, 200);
-    assert_eq!(stage.identity(&own).await.status, 200, "everybody may ask who he is");
-    stage.control.allow(None).await.unwrap();
-    assert_eq!(may(&own.id, groups).await.status, 200);
+    assert_eq!(call_as("AKIDOTHER", groups).await.status, 200);
+    assert_eq!(fixture.identity(&own).await.status, 200, "STS needs no permission");
+    fixture.control.allow(None).await.unwrap();
+    assert_eq!(call_as(&own.id, groups).await.status, 200);
 
-    let only_it = Fault::of("sts:*", FaultKind::Denied).by(&id).lasting(Duration::from_secs(600));
-    stage.control.add_fault(&only_it).await.unwrap();
-    assert_eq!(stage.identity(&own).await.error(), (403, "AccessDenied"));
-    let other = stage.control.make_key(&NewKey::user("other")).await.unwrap();
-    assert_eq!(stage.identity(&other).await.status, 200);
+    let deny_instance = Fault::of("sts:*", FaultKind::Denied).by(&id).lasting(Duration::from_secs(600));
+    fixture.control.add_fault(&deny_instance).await.unwrap();
+    assert_eq!(fixture.identity(&own).await.error(), (403, "AccessDenied"));
+    let other = fixture.control.make_key(&NewKey::user("other")).await.unwrap();
+    assert_eq!(fixture.identity(&other).await.status, 200);
 }

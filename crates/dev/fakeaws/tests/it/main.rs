@@ -1,4 +1,4 @@
-//! The stand-in, asked over plain HTTP as SDKs ask, and by the control door.
+//! Tests the fake AWS through raw HTTP requests and its control API.
 
 mod apis;
 mod example;
@@ -9,5 +9,5 @@ mod objects;
 mod plane;
 mod process;
 mod scaling;
-mod stage;
+mod fixture;
 mod targets;

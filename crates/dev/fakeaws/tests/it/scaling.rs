@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use fakeaws::{NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
 
-use crate::stage::{IDENTITY, Stage, request, wait_for};
+use crate::fixture::{IDENTITY, Fixture, request, wait_for};
 
 #[tokio::test]
-async fn an_instance_is_terminated_when_the_hook_of_its_group_is_completed() {
-    let stage = Stage::new().await;
+async fn completing_the_hook_terminates_the_instance() {
+    let fixture = Fixture::new().await;
     let tags = [(SCALING_TAG.to_owned(), "web".to_owned())].into();
-    let id = stage.control.launch(&NewInstance { tags, ..NewInstance::default() }).await.unwrap().id;
+    let id = fixture.control.launch(&NewInstance { tags, ..NewInstance::default() }).await.unwrap().id;
     let name = "drain".to_owned();
     let notifies = Some("arn:aws:sns:eu-central-1:1:x".to_owned());
     let hook = TerminationHook { name, notifies, timeout: Duration::from_secs(300) };
     let options = ScalingOptions { hooks: vec![hook], checks_balancer: true, ..ScalingOptions::default() };
-    stage.control.put_scaling_group("web", &options).await.unwrap();
+    fixture.control.put_scaling_group("web", &options).await.unwrap();
 
-    let ask = async |form: &str| {
-        stage.query(&format!("Version=2011-01-01&{form}")).await.expect("an answer of Auto Scaling")
+    let call = async |form: &str| {
+        fixture.query(&format!("Version=2011-01-01&{form}")).await.expect("a response from Auto Scaling")
     };
-    let hooks = ask("Action=DescribeLifecycleHooks&AutoScalingGroupName=web").await;
+    let hooks = call("Action=DescribeLifecycleHooks&AutoScalingGroupName=web").await;
     for (element, text) in [
         ("LifecycleHookName", "drain"),
         ("LifecycleTransition", "autoscaling:EC2_INSTANCE_TERMINATING"),
@@ -29,25 +29,25 @@ async fn an_instance_is_terminated_when_the_hook_of_its_group_is_completed() {
     ] {
         assert_eq!(hooks.text(element), Some(text), "{}", hooks.body);
     }
-    let group = ask("Action=DescribeAutoScalingGroups&AutoScalingGroupNames.member.1=web").await;
+    let group = call("Action=DescribeAutoScalingGroups&AutoScalingGroupNames.member.1=web").await;
     assert_eq!(group.text("HealthCheckType"), Some("ELB"), "{}", group.body);
 
-    let of = format!("&AutoScalingGroupName=web&LifecycleHookName=drain&InstanceId={id}");
-    let heartbeat = format!("Action=RecordLifecycleActionHeartbeat{of}");
-    let early = ask(&heartbeat).await;
+    let params = format!("&AutoScalingGroupName=web&LifecycleHookName=drain&InstanceId={id}");
+    let heartbeat = format!("Action=RecordLifecycleActionHeartbeat{params}");
+    let early = call(&heartbeat).await;
     assert_eq!(early.error(), (400, "ValidationError"));
     assert!(early.body.contains("No active Lifecycle Action found with instance ID"), "{}", early.body);
-    stage.control.scale_in(&id).await.unwrap();
-    assert_eq!(ask(&heartbeat).await.status, 200);
-    let complete = format!("Action=CompleteLifecycleAction&LifecycleActionResult=CONTINUE{of}");
-    assert_eq!(ask(&complete).await.status, 200);
+    fixture.control.scale_in(&id).await.unwrap();
+    assert_eq!(call(&heartbeat).await.status, 200);
+    let complete = format!("Action=CompleteLifecycleAction&LifecycleActionResult=CONTINUE{params}");
+    assert_eq!(call(&complete).await.status, 200);
     let is_ending = async || {
-        let instances = stage.control.instances().await.unwrap();
+        let instances = fixture.control.instances().await.unwrap();
         instances.iter().any(|instance| instance.id == id && instance.state == "terminated")
     };
     wait_for("the instance to be terminated", is_ending).await;
 
-    let url = stage.server.api_url();
+    let url = fixture.server.api_url();
     let form = "Version=2011-01-01&Action=DescribeLifecycleHooks";
     let elsewhere = IDENTITY.replace("eu-central-1", "us-east-1");
     for (headers, code) in [

@@ -1,4 +1,4 @@
-//! The examples of AWS' manual for S3, "Signature Calculations for the Authorization Header", and what is wrong with a request.
+//! Tests the S3 manual's examples ("Signature Calculations for the Authorization Header") and invalid requests.
 
 use hyper::{HeaderMap, Method, header::HeaderName};
 
@@ -11,8 +11,8 @@ use crate::{
 
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const DATE: &str = "20130524T000000Z";
-/// The hash of nothing.
-const NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+/// The SHA-256 of an empty body.
+const EMPTY_HASH: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 fn call(method: Method, path: &str, query: &str, headers: &[(&str, &str)]) -> Call {
     let header = |(name, value): &(&str, &str)| {
@@ -33,7 +33,7 @@ fn call(method: Method, path: &str, query: &str, headers: &[(&str, &str)]) -> Ca
     }
 }
 
-fn of(call: &Call, secret: &str) -> String {
+fn sign(call: &Call, secret: &str) -> String {
     let mut names: Vec<&str> = call.headers.keys().map(HeaderName::as_str).collect();
     names.sort_unstable();
     let headers = names.join(";");
@@ -41,21 +41,21 @@ fn of(call: &Call, secret: &str) -> String {
 }
 
 #[test]
-fn the_examples_of_the_manual_are_signed_as_it_says() {
+fn signatures_match_the_s3_manual_examples() {
     let common =
-        [("host", "examplebucket.s3.amazonaws.com"), ("x-amz-content-sha256", NOTHING), ("x-amz-date", DATE)];
+        [("host", "examplebucket.s3.amazonaws.com"), ("x-amz-content-sha256", EMPTY_HASH), ("x-amz-date", DATE)];
     let get = |path, query, more: &[(&str, &str)]| call(Method::GET, path, query, &[&common, more].concat());
     let part = get("/test.txt", "", &[("range", "bytes=0-9")]);
     let expected = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
-    assert_eq!(of(&part, SECRET), expected);
-    assert_ne!(of(&part, "another"), expected);
-    assert_ne!(of(&get("/test.txt", "", &[("range", "bytes=0-8")]), SECRET), expected);
-    assert_ne!(of(&get("/test.text", "", &[("range", "bytes=0-9")]), SECRET), expected);
+    assert_eq!(sign(&part, SECRET), expected);
+    assert_ne!(sign(&part, "another"), expected);
+    assert_ne!(sign(&get("/test.txt", "", &[("range", "bytes=0-8")]), SECRET), expected);
+    assert_ne!(sign(&get("/test.text", "", &[("range", "bytes=0-9")]), SECRET), expected);
     for (query, expected) in [
         ("lifecycle", "fea454ca298b7da1c68078a5d1bdbfbbe0d65c699e0f91ac7a200a0136783543"),
         ("prefix=J&max-keys=2", "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7"),
     ] {
-        assert_eq!(of(&get("/", query, &[]), SECRET), expected, "{query}");
+        assert_eq!(sign(&get("/", query, &[]), SECRET), expected, "{query}");
     }
     let put = call(
         Method::PUT,
@@ -70,16 +70,16 @@ fn the_examples_of_the_manual_are_signed_as_it_says() {
         ],
     );
     let put = Call { body: "Welcome to Amazon S3.".into(), ..put };
-    assert_eq!(of(&put, SECRET), "98ad721746da40c64f1a55b78f14c238d841ea1380cd77a1b5971af0ece108bd");
+    assert_eq!(sign(&put, SECRET), "98ad721746da40c64f1a55b78f14c238d841ea1380cd77a1b5971af0ece108bd");
 }
 
 /// From AWS' test suite for Signature Version 4: `post-x-www-form-urlencoded` and `get-vanilla-query-order-key-case`.
 #[test]
-fn forms_and_addresses_are_signed_as_the_test_suite_has_them() {
+fn signatures_match_the_sigv4_test_suite() {
     let date = "20150830T123600Z";
     let secret = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
     let common = [("host", "example.amazonaws.com"), ("x-amz-date", date)];
-    let of = |call: Call, headers| {
+    let sign = |call: Call, headers| {
         let call = Call { service: Service::Sts, ..call };
         signature(&call, headers, date, ["us-east-1", "service"], secret)
     };
@@ -87,50 +87,50 @@ fn forms_and_addresses_are_signed_as_the_test_suite_has_them() {
     let post = call(Method::POST, "/", "", &[&common[..], &[form]].concat());
     let post = Call { body: "Param1=value1".into(), ..post };
     let expected = "ff11897932ad3f4e8b18135d722051e5ac45fc38421b1da7b9d196a0fe09473a";
-    assert_eq!(of(post, "content-type;host;x-amz-date"), expected);
+    assert_eq!(sign(post, "content-type;host;x-amz-date"), expected);
     let get = call(Method::GET, "/", "Param2=value2&Param1=value1", &common);
     let expected = "b97d918cfa904a5beff61c982a1b6f458b799221646efd99d3219ec94cdf2500";
-    assert_eq!(of(get, "host;x-amz-date"), expected);
+    assert_eq!(sign(get, "host;x-amz-date"), expected);
 }
 
 /// A request for an object, signed with this secret at this moment.
-fn asked(key: &Key, secret: &str, at: SystemTime) -> Call {
+fn signed_get(key: &Key, secret: &str, at: SystemTime) -> Call {
     let date = time::basic(at);
     let token = key.token().expect("a token");
     let headers = [
         ("host", "s3"),
         ("range", "bytes=0-9"),
-        ("x-amz-content-sha256", NOTHING),
+        ("x-amz-content-sha256", EMPTY_HASH),
         ("x-amz-date", &date),
         ("x-amz-security-token", &token),
     ];
     let mut call = call(Method::GET, "/releases/a%2Bb", "x-id=GetObject", &headers);
     let names = headers.map(|(name, _)| name).join(";");
     let signature = signature(&call, &names, &date, ["eu-central-1", "s3"], secret);
-    let said = format!(
+    let authorization = format!(
         "AWS4-HMAC-SHA256 Credential={}/{}/eu-central-1/s3/aws4_request, SignedHeaders={names}, Signature={signature}",
         key.id,
         &date[..8],
     );
-    call.headers.insert(AUTHORIZATION, said.parse().expect("a value"));
+    call.headers.insert(AUTHORIZATION, authorization.parse().expect("a value"));
     call
 }
 
 #[test]
-fn a_request_is_taken_as_it_was_signed_and_with_the_secret_of_its_key_only() {
+fn check_rejects_wrong_secret_and_modified_requests() {
     let hour = Duration::from_secs(3600);
     let now = SystemTime::now();
     let account = "123456789012".to_owned();
     let name = "i-1".to_owned();
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().issue(&owner, hour, Duration::ZERO).expect("a key");
-    let good = || asked(&key, &key.secret(), now);
-    let found =
-        |call: &Call| check(call, &key, now).map_err(|refusal| (refusal.status.as_u16(), refusal.code));
-    assert_eq!(found(&good()), Ok(()));
-    assert_eq!(found(&asked(&key, "another", now)), Err((403, "SignatureDoesNotMatch")));
-    assert_eq!(found(&asked(&key, &key.secret(), now - hour)), Err((403, "RequestTimeTooSkewed")));
-    for (name, value, refusal) in [
+    let good = || signed_get(&key, &key.secret(), now);
+    let verify =
+        |call: &Call| check(call, &key, now).map_err(|api_error| (api_error.status.as_u16(), api_error.code));
+    assert_eq!(verify(&good()), Ok(()));
+    assert_eq!(verify(&signed_get(&key, "another", now)), Err((403, "SignatureDoesNotMatch")));
+    assert_eq!(verify(&signed_get(&key, &key.secret(), now - hour)), Err((403, "RequestTimeTooSkewed")));
+    for (name, value, api_error) in [
         ("range", "bytes=0-99", (403, "SignatureDoesNotMatch")),
         ("host", "another", (403, "SignatureDoesNotMatch")),
         ("x-amz-acl", "public-read", (403, "AccessDenied")),
@@ -140,10 +140,10 @@ fn a_request_is_taken_as_it_was_signed_and_with_the_secret_of_its_key_only() {
     ] {
         let mut changed = good();
         changed.headers.insert(name, value.parse().expect("a value"));
-        assert_eq!(found(&changed), Err(refusal), "{name}: {value}");
+        assert_eq!(verify(&changed), Err(api_error), "{name}: {value}");
     }
     let another = Call { path: "/releases/a".to_owned(), ..good() };
-    assert_eq!(found(&another), Err((403, "SignatureDoesNotMatch")));
+    assert_eq!(verify(&another), Err((403, "SignatureDoesNotMatch")));
     let longer = Call { body: "more".into(), ..good() };
-    assert_eq!(found(&longer), Err((400, "XAmzContentSHA256Mismatch")));
+    assert_eq!(verify(&longer), Err((400, "XAmzContentSHA256Mismatch")));
 }

@@ -1,4 +1,4 @@
-//! What only a signature in an address has; the rest is tested through the door.
+//! Tests presigned URLs. The integration tests cover the rest of STS.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::{
 
 const REGION: &str = "eu-central-1";
 
-/// A call whose address is signed in place of headers.
-fn presigned(key: &Key, secret: &str, at: SystemTime, more: &str) -> Call {
+/// A call with its signature in the query string.
+fn presigned(key: &Key, secret: &str, at: SystemTime, extra_query: &str) -> Call {
     let date = time::basic(at);
     let query = format!(
         "Action=GetCallerIdentity&Version=2011-06-15&X-Amz-Algorithm=AWS4-HMAC-SHA256\
@@ -34,30 +34,30 @@ fn presigned(key: &Key, secret: &str, at: SystemTime, more: &str) -> Call {
         body: Bytes::new(),
     };
     let signature = signature(&call, "host", &date, [REGION, "sts"], secret);
-    let query = format!("{}&X-Amz-Signature={signature}{more}", call.query);
+    let query = format!("{}&X-Amz-Signature={signature}{extra_query}", call.query);
     Call { query, ..call }
 }
 
 #[test]
-fn an_address_can_be_signed_in_place_of_headers() {
+fn check_verifies_presigned_urls() {
     let hour = Duration::from_secs(3600);
     let now = SystemTime::now();
     let account = "123456789012".to_owned();
     let name = "i-1".to_owned();
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().make(owner, hour, Duration::ZERO);
-    let found = |secret: &str, at, more| {
-        check(&presigned(&key, secret, at, more), &key, REGION, now).map_err(|refusal| refusal.message)
+    let verify = |secret: &str, at, extra_query| {
+        check(&presigned(&key, secret, at, extra_query), &key, REGION, now).map_err(|api_error| api_error.message)
     };
-    assert_eq!(found(&key.secret(), now, ""), Ok(()));
-    for (secret, at, more, words) in [
+    assert_eq!(verify(&key.secret(), now, ""), Ok(()));
+    for (secret, at, extra_query, expected) in [
         ("another", now, "", "The request signature we calculated"),
         (&key.secret(), now, "&More=1", "The request signature we calculated"),
         (&key.secret(), now, "&Action=GetCallerIdentity", "The request signature we calculated"),
         (&key.secret(), now - hour, "", "Signature expired: "),
         (&key.secret(), now + hour, "", "Signature not yet current: "),
     ] {
-        let said = found(secret, at, more).expect_err("refused");
-        assert!(said.starts_with(words), "{more}: {said}");
+        let error = verify(secret, at, extra_query).expect_err("refused");
+        assert!(error.starts_with(expected), "{extra_query}: {error}");
     }
 }

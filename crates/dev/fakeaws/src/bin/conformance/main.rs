@@ -1,8 +1,10 @@
-//! Asks fakeaws and moto, an independent stand-in for AWS in Python, the same things, and compares what they say.
+//! Sends the same requests to fakeaws and to moto, an independent AWS mock in Python, and compares the responses.
+//! `cargo xtask conformance` installs moto and runs this program.
 //!
-//! Promise: a difference that is not in the table of differences fails, and so does one in the table that is none any more.
-//! Each entry names the AWS document that decides who is right. Run by `cargo xtask conformance`, which sees to moto.
-//! Absent on purpose: AWS itself, which nothing here may reach.
+//! Guarantees: the run fails on an unlisted difference, and on a listed one that no longer occurs. Each listed
+//! difference cites the AWS document that defines the correct behaviour.
+//!
+//! Out of scope: real AWS, which this program must never contact.
 
 mod facts;
 mod steps;
@@ -14,7 +16,7 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 
 use self::{
-    facts::Found,
+    facts::Mismatch,
     steps::{Difference, Step},
     worlds::World,
 };
@@ -23,10 +25,10 @@ use self::{
 #[derive(Debug, Parser)]
 #[command(name = "deployinator-conformance")]
 struct Arguments {
-    /// The Python that has moto.
+    /// A Python interpreter with moto installed.
     #[arg(long, value_name = "FILE")]
     python: PathBuf,
-    /// Say everything that was compared.
+    /// Print every comparison.
     #[arg(long)]
     verbose: bool,
 }
@@ -42,12 +44,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns how many problems there were.
+/// Returns the number of problems.
 #[tokio::main]
 async fn run(arguments: &Arguments) -> Result<usize> {
-    let (steps, listed) = (steps::steps()?, steps::differences()?);
-    let mut ours = World::fakeaws().await.context("make an account in fakeaws")?;
-    let mut theirs = World::moto(&arguments.python).await.context("make an account in moto")?;
+    let steps = steps::steps()?;
+    let listed = steps::differences()?;
+    let mut ours = World::fakeaws().await.context("create an account in fakeaws")?;
+    let mut theirs = World::moto(&arguments.python).await.context("create an account in moto")?;
     let mut found = Vec::new();
     let mut calls = 0;
     for step in &steps {
@@ -67,7 +70,7 @@ async fn run(arguments: &Arguments) -> Result<usize> {
             }
         }
     }
-    let problems = judge(&found, &listed);
+    let problems = find_problems(&found, &listed);
     for problem in &problems {
         println!("{problem}");
     }
@@ -78,20 +81,20 @@ async fn run(arguments: &Arguments) -> Result<usize> {
     Ok(count)
 }
 
-/// What is not listed, and what is listed and not so.
-fn judge(found: &[Found], listed: &[Difference]) -> Vec<String> {
-    let listed: Vec<Found> = listed.iter().flat_map(Difference::facts).collect();
+/// Reports unlisted differences, and listed ones that did not occur.
+fn find_problems(found: &[Mismatch], listed: &[Difference]) -> Vec<String> {
+    let listed: Vec<Mismatch> = listed.iter().flat_map(Difference::facts).collect();
     let new = found.iter().filter(|found| !listed.contains(found)).map(|found| ("not listed", found));
     let gone = listed.iter().filter(|listed| !found.contains(listed));
-    let problems = new.chain(gone.map(|listed| ("listed and not so", listed)));
-    let text = |(what, about): (&str, &Found)| {
-        let Found { call, fact, fakeaws, moto } = about;
+    let problems = new.chain(gone.map(|listed| ("listed but not observed", listed)));
+    let text = |(what, about): (&str, &Mismatch)| {
+        let Mismatch { call, fact, fakeaws, moto } = about;
         format!("{what}: {call}: {fact}: fakeaws {fakeaws:?}, moto {moto:?}")
     };
     problems.map(text).collect()
 }
 
-/// What stands for what, in forms and in facts.
+/// The values of the `$name` placeholders in requests and facts.
 type Names = BTreeMap<String, String>;
 
 #[cfg(test)]
@@ -99,30 +102,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_difference_is_listed_once_with_its_document_and_what_is_listed_is_so() {
+    fn unlisted_and_stale_differences_are_reported() {
         let listed = steps::differences().unwrap();
         assert!(listed.iter().all(|difference| difference.document.len() > 20));
-        let found = |moto: &str| Found {
+        let found = |moto: &str| Mismatch {
             call: "a".to_owned(),
             fact: "status".to_owned(),
             fakeaws: "200".to_owned(),
             moto: moto.to_owned(),
         };
-        let said = |text: &str| [("status".to_owned(), text.to_owned())].into();
+        let status = |text: &str| [("status".to_owned(), text.to_owned())].into();
         let entry = [Difference {
             call: "a".to_owned(),
-            fakeaws: said("200"),
-            moto: said("500"),
+            fakeaws: status("200"),
+            moto: status("500"),
             document: String::new(),
         }];
-        assert!(judge(&[found("500")], &entry).is_empty());
-        assert_eq!(judge(&[found("501")], &entry).len(), 2);
-        assert_eq!(judge(&[], &entry).len(), 1);
-        assert_eq!(judge(&[found("500")], &[]).len(), 1);
+        assert!(find_problems(&[found("500")], &entry).is_empty());
+        assert_eq!(find_problems(&[found("501")], &entry).len(), 2);
+        assert_eq!(find_problems(&[], &entry).len(), 1);
+        assert_eq!(find_problems(&[found("500")], &[]).len(), 1);
     }
 
     #[test]
-    fn the_steps_can_be_read_and_have_names_of_their_own() {
+    fn steps_parse_and_have_unique_names() {
         let steps = steps::steps().unwrap();
         let mut names: Vec<&str> = steps
             .iter()

@@ -1,11 +1,11 @@
-//! What is asked and what may differ: the two files in `conformance/`.
+//! Loads the calls and the expected differences from `conformance/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
 
-use crate::facts::Found;
+use crate::facts::Mismatch;
 
 /// One step of the list.
 #[derive(Debug)]
@@ -14,12 +14,12 @@ pub(crate) enum Step {
     Call(Box<Call>),
 }
 
-/// One call, and what of its answer is compared.
+/// A call, and the parts of its response to compare.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) name: String,
     pub(crate) service: String,
-    pub(crate) ask: Ask,
+    pub(crate) ask: RequestSpec,
     pub(crate) is_signed: bool,
     pub(crate) until: Option<String>,
     pub(crate) tell: Vec<String>,
@@ -30,34 +30,34 @@ pub(crate) struct Call {
 }
 
 #[derive(Debug)]
-pub(crate) enum Ask {
+pub(crate) enum RequestSpec {
     Form(String),
     Request { method: String, path: String },
 }
 
-/// How the answers to one call differ.
+/// An expected difference between the responses to one call.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Difference {
     pub(crate) call: String,
-    /// What fakeaws says, by fact.
+    /// The values from fakeaws, by fact.
     pub(crate) fakeaws: BTreeMap<String, String>,
-    /// What moto says to the same.
+    /// The values from moto, by fact.
     pub(crate) moto: BTreeMap<String, String>,
-    /// Title of the AWS document that decides, and what it says.
+    /// The title and the relevant statement of the authoritative AWS document.
     pub(crate) document: String,
 }
 
 impl Difference {
-    /// It, fact by fact.
-    pub(crate) fn facts(&self) -> impl Iterator<Item = Found> {
+    /// One entry per differing fact.
+    pub(crate) fn facts(&self) -> impl Iterator<Item = Mismatch> {
         let facts: BTreeSet<&String> = self.fakeaws.keys().chain(self.moto.keys()).collect();
-        let said = |by: &BTreeMap<String, String>, fact| by.get(fact).cloned().unwrap_or_default();
-        facts.into_iter().map(move |fact| Found {
+        let value = |by: &BTreeMap<String, String>, fact| by.get(fact).cloned().unwrap_or_default();
+        facts.into_iter().map(move |fact| Mismatch {
             call: self.call.clone(),
             fact: fact.clone(),
-            fakeaws: said(&self.fakeaws, fact),
-            moto: said(&self.moto, fact),
+            fakeaws: value(&self.fakeaws, fact),
+            moto: value(&self.moto, fact),
         })
     }
 }
@@ -105,11 +105,11 @@ pub(crate) fn steps() -> Result<Vec<Step>> {
 pub(crate) fn differences() -> Result<Vec<Difference>> {
     let text = include_str!("../../../conformance/differences.toml");
     let Differences { difference } = toml::from_str(text).context("read differences.toml")?;
-    let undecided = difference.iter().find(|difference| difference.document.is_empty());
+    let undocumented = difference.iter().find(|difference| difference.document.is_empty());
     ensure!(
-        undecided.is_none(),
-        "no document decides about {:?}",
-        undecided.map(|difference| &difference.call)
+        undocumented.is_none(),
+        "no AWS document is cited for {:?}",
+        undocumented.map(|difference| &difference.call)
     );
     Ok(difference)
 }
@@ -123,8 +123,8 @@ fn step(fragment: Fragment) -> Result<Step> {
     let name = name.context("a step without a name")?;
     let service = service.with_context(|| format!("{name}: no service"))?;
     let ask = match (form, request.as_deref().and_then(|request| request.split_once(' '))) {
-        (Some(form), None) => Ask::Form(form),
-        (None, Some((method, path))) => Ask::Request { method: method.to_owned(), path: path.to_owned() },
+        (Some(form), None) => RequestSpec::Form(form),
+        (None, Some((method, path))) => RequestSpec::Request { method: method.to_owned(), path: path.to_owned() },
         _ => bail!("{name}: either a form or a request"),
     };
     let is_signed = !unsigned && service != "imds";

@@ -1,4 +1,4 @@
-//! The two accounts: made alike, asked alike.
+//! Sets up equivalent accounts in fakeaws and moto, and sends requests to them.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -24,15 +24,15 @@ use tokio::{
 
 use crate::{
     Names,
-    facts::{Facts, Raw},
-    steps::{Ask, Call},
+    facts::{Facts, RawResponse},
+    steps::{RequestSpec, Call},
 };
 
-/// Longest wait for a state, for moto to start, and for an answer.
+/// Timeout for state changes, moto's startup and responses.
 const DEADLINE: Duration = Duration::from_secs(60);
 const REGION: &str = "eu-central-1";
 
-/// One of the two.
+/// An account in fakeaws or moto.
 pub(crate) struct World {
     kind: Kind,
     api: String,
@@ -53,7 +53,7 @@ enum Kind {
 }
 
 impl World {
-    /// An account in our own stand-in, which is started here.
+    /// Starts fakeaws and sets up the account.
     pub(crate) async fn fakeaws() -> Result<Self> {
         let settings = Settings {
             pending: Duration::ZERO,
@@ -75,10 +75,10 @@ impl World {
         for _ in 0..10 {
             control.launch(&tagged("pages")).await?;
         }
-        let made = control
+        let balancer = control
             .make_balancer(&NewBalancer { name: "front".to_owned(), ..NewBalancer::default() })
             .await?;
-        names.insert("balancer".to_owned(), made.arn);
+        names.insert("balancer".to_owned(), balancer.arn);
         let options = GroupOptions {
             deregistration_delay: Duration::from_secs(1),
             unhealthy_threshold: 2,
@@ -86,8 +86,8 @@ impl World {
         };
         let ips = GroupOptions { target_type: TargetType::Ip, health_port: Some(1), ..options.clone() };
         for (name, options) in [("group", options.clone()), ("ips", ips), ("loose", options)] {
-            let name_of = if name == "group" { "web" } else { name };
-            names.insert(name.to_owned(), control.put_group(name_of, &options).await?.arn);
+            let group_name = if name == "group" { "web" } else { name };
+            names.insert(name.to_owned(), control.put_group(group_name, &options).await?.arn);
         }
         for group in ["web", "ips"] {
             let address = ([127, 0, 0, 1], 0).into();
@@ -101,11 +101,11 @@ impl World {
         Ok(Self { kind: Kind::Fakeaws { server, _services: [first, second] }, api, metadata, key, names })
     }
 
-    /// An account in moto, which is started here.
+    /// Starts moto and sets up the account.
     pub(crate) async fn moto(python: &Path) -> Result<Self> {
         let (process, api) = start_moto(python).await?;
         let names = Names::from([("port".to_owned(), "8080".to_owned())]);
-        // It takes any.
+        // moto accepts any key.
         let key = AccessKey { id: "AKIDCONFORMANCE".to_owned(), secret: "none".to_owned(), token: None };
         let mut world =
             Self { kind: Kind::Moto { _process: process }, metadata: api.clone(), api, key, names };
@@ -116,17 +116,17 @@ impl World {
         for _ in 0..10 {
             world.run_instance("pages").await?;
         }
-        let subnets = world.made("ec2", "Action=DescribeSubnets", "subnetId").await?;
-        let vpc = world.made("ec2", "Action=DescribeVpcs", "vpcId").await?.remove(0);
+        let subnets = world.query_texts("ec2", "Action=DescribeSubnets", "subnetId").await?;
+        let vpc = world.query_texts("ec2", "Action=DescribeVpcs", "vpcId").await?.remove(0);
         let subnets: String =
             (1..).zip(subnets).map(|(n, subnet)| format!("&Subnets.member.{n}={subnet}")).collect();
         world
             .make("balancer", &format!("Action=CreateLoadBalancer&Name=front{subnets}"), "LoadBalancerArn")
             .await?;
         for (name, kind) in [("group", "instance"), ("ips", "ip"), ("loose", "instance")] {
-            let name_of = if name == "group" { "web" } else { name };
+            let group_name = if name == "group" { "web" } else { name };
             let form = format!(
-                "Action=CreateTargetGroup&Name={name_of}&Protocol=HTTP&Port=80&VpcId={vpc}&TargetType={kind}\
+                "Action=CreateTargetGroup&Name={group_name}&Protocol=HTTP&Port=80&VpcId={vpc}&TargetType={kind}\
                  &HealthCheckPath=/healthz&Matcher.HttpCode=200"
             );
             world.make(name, &form, "TargetGroupArn").await?;
@@ -136,7 +136,7 @@ impl World {
             "Action=ModifyTargetGroupAttributes&TargetGroupArn={group}&Attributes.member.1.Value=1\
              &Attributes.member.1.Key=deregistration_delay.timeout_seconds"
         );
-        world.made("elb", &delay, "Key").await?;
+        world.query_texts("elb", &delay, "Key").await?;
         for (group, port) in [("ips", 81), ("group", 80)] {
             let balancer = &world.names["balancer"];
             let group = &world.names[group];
@@ -160,45 +160,45 @@ impl World {
         Ok(world)
     }
 
-    /// One at a time: moto's pages are of reservations.
+    /// Launches a single instance, because moto paginates by reservation.
     async fn run_instance(&self, cluster: &str) -> Result<String> {
         let form = format!(
             "Action=RunInstances&ImageId=ami-12c6146b&MinCount=1&MaxCount=1\
              &TagSpecification.1.ResourceType=instance&TagSpecification.1.Tag.1.Key=cluster\
              &TagSpecification.1.Tag.1.Value={cluster}"
         );
-        self.made("ec2", &form, "instanceId").await?.pop().context("no instance was launched")
+        self.query_texts("ec2", &form, "instanceId").await?.pop().context("no instance was launched")
     }
 
     async fn make(&mut self, name: &str, form: &str, element: &str) -> Result<()> {
-        let arn = self.made("elb", form, element).await?.into_iter().next();
+        let arn = self.query_texts("elb", form, element).await?.into_iter().next();
         self.names.insert(name.to_owned(), arn.with_context(|| format!("no {element} of {name}"))?);
         Ok(())
     }
 
-    async fn made(&self, service: &str, form: &str, element: &str) -> Result<Vec<String>> {
+    async fn query_texts(&self, service: &str, form: &str, element: &str) -> Result<Vec<String>> {
         let raw = self.query(service, form, true).await?;
         ensure!(raw.status == 200, "{form}: {}", raw.body);
         Ok(raw.texts(element).into_iter().map(str::to_owned).collect())
     }
 
-    /// Does something to the account, in its own way.
+    /// Applies an action such as `stop one`, through the backend's own API.
     pub(crate) async fn act(&self, act: &str) -> Result<()> {
         let (verb, name) = act.split_once(' ').context("an act is a verb and a name")?;
-        let id = self.names.get(name).with_context(|| format!("nothing is called {name}"))?;
+        let id = self.names.get(name).with_context(|| format!("unknown name {name}"))?;
         if verb == "register" {
             return self.register(id).await;
         }
-        let (of_control, of_api) = match verb {
+        let (control_action, api_action) = match verb {
             "stop" => (Act::Stop, "StopInstances"),
             "start" => (Act::Start, "StartInstances"),
             "terminate" => (Act::Terminate, "TerminateInstances"),
-            _ => bail!("nobody can {act}"),
+            _ => bail!("unknown action {act}"),
         };
         match &self.kind {
-            Kind::Fakeaws { server, .. } => server.control().act(id, of_control).await?,
+            Kind::Fakeaws { server, .. } => server.control().act(id, control_action).await?,
             Kind::Moto { .. } => {
-                self.made("ec2", &format!("Action={of_api}&InstanceId.1={id}"), "instanceId").await?;
+                self.query_texts("ec2", &format!("Action={api_action}&InstanceId.1={id}"), "instanceId").await?;
             }
         }
         Ok(())
@@ -209,10 +209,10 @@ impl World {
         let group = &self.names["group"];
         let port = &self.names["port"];
         let target = format!("&TargetGroupArn={group}&Targets.member.1.Id={id}&Targets.member.1.Port={port}");
-        self.made("elb", &format!("Action=RegisterTargets{target}"), "State").await?;
+        self.query_texts("elb", &format!("Action=RegisterTargets{target}"), "State").await?;
         let began = Instant::now();
         loop {
-            let states = self.made("elb", &format!("Action=DescribeTargetHealth{target}"), "State").await?;
+            let states = self.query_texts("elb", &format!("Action=DescribeTargetHealth{target}"), "State").await?;
             if states == ["healthy"] {
                 return Ok(());
             }
@@ -225,10 +225,10 @@ impl World {
     pub(crate) async fn ask(&mut self, call: &Call) -> Result<Facts> {
         let began = Instant::now();
         loop {
-            let raw = self.ask_once(call).await?;
+            let raw = self.call_once(call).await?;
             let states = raw.texts("State");
-            let is_so = call.until.as_deref().is_none_or(|until| states == [until]);
-            if !is_so && matches!(self.kind, Kind::Fakeaws { .. }) {
+            let has_state = call.until.as_deref().is_none_or(|until| states == [until]);
+            if !has_state && matches!(self.kind, Kind::Fakeaws { .. }) {
                 ensure!(began.elapsed() < DEADLINE, "not {:?} after {DEADLINE:?}: {}", call.until, raw.body);
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -241,16 +241,16 @@ impl World {
         }
     }
 
-    async fn ask_once(&self, call: &Call) -> Result<Raw> {
+    async fn call_once(&self, call: &Call) -> Result<RawResponse> {
         match &call.ask {
-            Ask::Form(form) => {
+            RequestSpec::Form(form) => {
                 let form = self
                     .names
                     .iter()
                     .fold(form.clone(), |form, (name, value)| form.replace(&format!("${name}"), value));
                 self.query(&call.service, &form, call.is_signed).await
             }
-            Ask::Request { method, path } => {
+            RequestSpec::Request { method, path } => {
                 let authority = if call.service == "imds" { &self.metadata } else { &self.api };
                 let signer = call.is_signed.then_some((&self.key, call.service.as_str()));
                 request(authority, method, path, signer, String::new()).await
@@ -258,12 +258,12 @@ impl World {
         }
     }
 
-    async fn query(&self, service: &str, form: &str, is_signed: bool) -> Result<Raw> {
+    async fn query(&self, service: &str, form: &str, is_signed: bool) -> Result<RawResponse> {
         let (version, scope) = match service {
             "ec2" => ("2016-11-15", "ec2"),
             "elb" => ("2015-12-01", "elasticloadbalancing"),
             "sts" => ("2011-06-15", "sts"),
-            _ => bail!("{service} is no service with forms"),
+            _ => bail!("{service} does not use the Query protocol"),
         };
         let body = format!("Version={version}&{form}");
         request(&self.api, "POST", "/", is_signed.then_some((&self.key, scope)), body).await
@@ -274,7 +274,7 @@ fn tagged(cluster: &str) -> NewInstance {
     NewInstance { tags: [("cluster".to_owned(), cluster.to_owned())].into(), ..NewInstance::default() }
 }
 
-/// A service that is healthy, and its port.
+/// Starts a healthy service, and returns its port.
 async fn service(address: SocketAddr) -> Result<(Tasks, u16)> {
     let listener = TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?;
     let port = listener.local_addr()?.port();
@@ -285,39 +285,39 @@ async fn service(address: SocketAddr) -> Result<(Tasks, u16)> {
     Ok((tasks, port))
 }
 
-/// Starts moto on a free port of loopback, and returns where it is.
+/// Starts moto on a free loopback port, and returns its address.
 async fn start_moto(python: &Path) -> Result<(Child, String)> {
     let mut command = Command::new(python);
     command.args(["-u", "-m", "moto.server", "-H", "127.0.0.1", "-p", "0"]);
-    // Nothing of the environment: no proxy, no credentials, no region.
+    // Keep the user's proxy, credentials and region away from moto.
     command.env_clear().env("PATH", "/usr/bin:/bin").env("AWS_EC2_METADATA_DISABLED", "true");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
     let mut lines = BufReader::new(child.stderr.take().context("moto's stderr")?).lines();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     let found = tokio::time::timeout(DEADLINE, async {
         while let Some(line) = lines.next_line().await? {
             if let Some((_, url)) = line.split_once("Running on http://") {
                 return Ok(url.trim().to_owned());
             }
-            said.push(line);
+            output.push(line);
         }
-        bail!("moto ended: {}", said.join("\n"))
+        bail!("moto ended: {}", output.join("\n"))
     });
-    let url = found.await.with_context(|| format!("moto said nothing for {DEADLINE:?}"))??;
-    // It goes on to log there, and would stop when nobody reads.
+    let url = found.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
+    // moto keeps logging, and would block on a full pipe.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
     Ok((child, url))
 }
 
-/// One request over a connection of its own, signed with a key for a service.
+/// Sends one request over a new connection, signed if `signer` is given.
 async fn request(
     authority: &str,
     method: &str,
     path: &str,
     signer: Option<(&AccessKey, &str)>,
     body: String,
-) -> Result<Raw> {
+) -> Result<RawResponse> {
     let mut request = Request::builder().method(method).uri(path).header("host", authority);
     if method == "POST" {
         request = request.header("content-type", "application/x-www-form-urlencoded; charset=utf-8");
@@ -334,7 +334,7 @@ async fn request(
         let answer = send(authority, request).await?;
         let (head, body) = answer.response.into_parts();
         let body = body.collect().await?.to_bytes();
-        anyhow::Ok(Raw { status: head.status.as_u16(), body: String::from_utf8_lossy(&body).into_owned() })
+        anyhow::Ok(RawResponse { status: head.status.as_u16(), body: String::from_utf8_lossy(&body).into_owned() })
     };
     tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("no answer to {method} {path}"))?
 }

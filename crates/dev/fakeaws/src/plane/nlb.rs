@@ -1,4 +1,4 @@
-//! What a listener of an NLB does with a connection: one target gets it, for as long as it lasts.
+//! The NLB listener, which forwards each connection to one target.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -14,13 +14,12 @@ use tokio::{
 use super::forward::{Picked, pick};
 use crate::shared::Shared;
 
-/// Longest wait for a target to take a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after a connection could not be accepted: asking at once changes nothing.
+/// Delay after a failed `accept`, to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Takes the connections of a listener until the server stops.
-pub(crate) async fn carry(shared: Arc<Shared>, listener: Arc<str>, socket: TcpListener) {
+/// Accepts connections until the server stops.
+pub(crate) async fn serve(shared: Arc<Shared>, listener: Arc<str>, socket: TcpListener) {
     loop {
         match socket.accept().await {
             Ok((caller, _)) => shared.tasks.spawn(connection(shared.clone(), listener.clone(), caller)),
@@ -32,10 +31,10 @@ pub(crate) async fn carry(shared: Arc<Shared>, listener: Arc<str>, socket: TcpLi
     }
 }
 
-/// One connection. Unlike an ALB, an NLB does not cut it when its target is gone.
+/// Forwards one connection. Unlike an ALB, an NLB keeps it open after its target is removed.
 async fn connection(shared: Arc<Shared>, listener: Arc<str>, caller: TcpStream) {
-    let Some(Picked { way, mut flight, .. }) = pick(&shared, &listener) else { return reset(&caller) };
-    match connect(way.address).await {
+    let Some(Picked { route, mut flight, .. }) = pick(&shared, &listener) else { return reset(&caller) };
+    match connect(route.address).await {
         Some(target) => flight.end(pass(caller, target).await),
         None => {
             flight.end(End::Unreachable);
@@ -49,35 +48,35 @@ async fn connect(address: SocketAddr) -> Option<TcpStream> {
     connected.ok()?.ok()
 }
 
-/// Lets the caller see that this was no proper end.
+/// Makes the connection close with a TCP reset.
 fn reset(caller: &TcpStream) {
     if let Err(error) = caller.set_zero_linger() {
         tracing::debug!(%error, "reset a connection");
     }
 }
 
-/// Carries bytes both ways until the target has said all.
+/// Copies bytes both ways until the target closes its side.
 async fn pass(caller: TcpStream, target: TcpStream) -> End {
     let (mut from_caller, mut to_caller) = caller.into_split();
     let (mut from_target, mut to_target) = target.into_split();
-    let asking = async {
+    let upstream = async {
         match pump(&mut from_caller, &mut to_target).await {
-            Side::Done => {
-                // The target may still have something to say.
+            CopyEnd::Done => {
+                // The target may still be sending.
                 drop(to_target.shutdown().await);
                 std::future::pending().await
             }
-            Side::Reader => End::CallerGone,
-            // Why it takes no more, its own side tells.
-            Side::Writer => std::future::pending().await,
+            CopyEnd::ReadFailed => End::CallerGone,
+            // The other direction reports why the target stopped reading.
+            CopyEnd::WriteFailed => std::future::pending().await,
         }
     };
     let end = tokio::select! {
-        end = asking => end,
-        said = pump(&mut from_target, &mut to_caller) => match said {
-            Side::Done => End::Completed,
-            Side::Reader => End::BrokenAnswer,
-            Side::Writer => End::CallerGone,
+        end = upstream => end,
+        result = pump(&mut from_target, &mut to_caller) => match result {
+            CopyEnd::Done => End::Completed,
+            CopyEnd::ReadFailed => End::BrokenAnswer,
+            CopyEnd::WriteFailed => End::CallerGone,
         },
     };
     if end == End::Completed {
@@ -88,21 +87,21 @@ async fn pass(caller: TcpStream, target: TcpStream) -> End {
     end
 }
 
-/// How one direction ended: in order, or by whom it was broken off.
-enum Side {
+/// How the copy in one direction ended.
+enum CopyEnd {
     Done,
-    Reader,
-    Writer,
+    ReadFailed,
+    WriteFailed,
 }
 
-async fn pump(from: &mut OwnedReadHalf, to: &mut OwnedWriteHalf) -> Side {
+async fn pump(from: &mut OwnedReadHalf, to: &mut OwnedWriteHalf) -> CopyEnd {
     let mut bytes = vec![0; 16 * 1024];
     loop {
         match from.read(&mut bytes).await {
-            Ok(0) => return Side::Done,
-            Ok(length) if to.write_all(&bytes[..length]).await.is_err() => return Side::Writer,
+            Ok(0) => return CopyEnd::Done,
+            Ok(length) if to.write_all(&bytes[..length]).await.is_err() => return CopyEnd::WriteFailed,
             Ok(_) => (),
-            Err(_) => return Side::Reader,
+            Err(_) => return CopyEnd::ReadFailed,
         }
     }
 }

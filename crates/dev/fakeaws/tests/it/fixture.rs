@@ -1,4 +1,4 @@
-//! What every test needs: a server, raw requests, and a service to send requests to.
+//! The shared fixture: a server, raw HTTP requests, and a target service.
 
 use std::{
     convert::Infallible,
@@ -21,24 +21,23 @@ use hyper::{HeaderMap, Request, Response, body::Incoming};
 use localbalancer::{Tasks, http::send};
 use tokio::net::TcpListener;
 
-/// Longest wait for anything that has to come.
+/// Timeout of all waits and requests.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A server and its control door.
-pub(crate) struct Stage {
+/// A server and its control client.
+pub(crate) struct Fixture {
     pub(crate) server: Server,
     pub(crate) control: Control,
 }
 
-/// An answer as it came.
 #[derive(Debug)]
-pub(crate) struct Raw {
+pub(crate) struct RawResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: String,
 }
 
-impl Raw {
+impl RawResponse {
     /// The text of the first element with this name.
     pub(crate) fn text(&self, element: &str) -> Option<&str> {
         self.texts(element).into_iter().next()
@@ -60,12 +59,12 @@ impl Raw {
 
 pub(crate) const IDENTITY: &str = "AWS4-HMAC-SHA256 Credential=AKIDTEST/20260101/eu-central-1/any/aws4_request, SignedHeaders=host, Signature=0";
 
-impl Stage {
+impl Fixture {
     pub(crate) async fn new() -> Self {
         Self::with(Settings { pending: Duration::ZERO, ..Settings::default() }).await
     }
 
-    /// It takes any number of calls: whoever waits for something here asks more often than AWS would have it.
+    /// Disables rate limits, because the tests poll faster than AWS allows.
     pub(crate) async fn with(settings: Settings) -> Self {
         let settings = Settings { rates: vec![], ..settings };
         let server =
@@ -74,14 +73,14 @@ impl Stage {
         Self { server, control }
     }
 
-    /// An instance at this address that runs.
+    /// Launches an instance with this address.
     pub(crate) async fn instance(&self, address: SocketAddr) -> InstanceView {
         let std::net::IpAddr::V4(ip) = address.ip() else { panic!("{address} is not IPv4") };
         let new = NewInstance { private_ipv4: Some(ip), ..NewInstance::default() };
         self.control.launch(&new).await.expect("launch an instance")
     }
 
-    /// A group behind a load balancer of its own.
+    /// Creates a group behind a new load balancer.
     pub(crate) async fn group(&self, name: &str, options: GroupOptions) -> (GroupView, ListenerView) {
         let group = self.control.put_group(name, &options).await.expect("make a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
@@ -91,15 +90,15 @@ impl Stage {
         (group, listener)
     }
 
-    pub(crate) async fn ec2(&self, form: &str) -> Raw {
-        self.query(&format!("Version=2016-11-15&{form}")).await.expect("an answer of EC2")
+    pub(crate) async fn ec2(&self, form: &str) -> RawResponse {
+        self.query(&format!("Version=2016-11-15&{form}")).await.expect("a response from EC2")
     }
 
-    pub(crate) async fn elb(&self, form: &str) -> Raw {
-        self.query(&format!("Version=2015-12-01&{form}")).await.expect("an answer of ELBv2")
+    pub(crate) async fn elb(&self, form: &str) -> RawResponse {
+        self.query(&format!("Version=2015-12-01&{form}")).await.expect("a response from ELBv2")
     }
 
-    pub(crate) async fn query(&self, form: &str) -> Result<Raw, String> {
+    pub(crate) async fn query(&self, form: &str) -> Result<RawResponse, String> {
         let url = self.server.api_url();
         request(&url, "POST", "/", &[("authorization", IDENTITY)], form.to_owned()).await
     }
@@ -107,27 +106,27 @@ impl Stage {
     /// The credentials of an instance with the role `host`, if its metadata have any.
     pub(crate) async fn credentials(&self, instance: &str) -> Option<AccessKey> {
         let url = self.server.metadata_url();
-        let ask = async |method, path: &str, header| {
+        let fetch = async |method, path: &str, header| {
             let path = format!("/{instance}/latest/{path}");
-            request(&url, method, &path, &[header], String::new()).await.expect("an answer of the metadata")
+            request(&url, method, &path, &[header], String::new()).await.expect("a response from the metadata")
         };
-        let token = ask("PUT", "api/token", ("x-aws-ec2-metadata-token-ttl-seconds", "60")).await.body;
+        let token = fetch("PUT", "api/token", ("x-aws-ec2-metadata-token-ttl-seconds", "60")).await.body;
         let path = "meta-data/iam/security-credentials/host";
-        let raw = ask("GET", path, ("x-aws-ec2-metadata-token", &token)).await;
-        let said: serde_json::Value = serde_json::from_str(&raw.body).ok()?;
-        let text = |name: &str| said[name].as_str().map(str::to_owned);
+        let raw = fetch("GET", path, ("x-aws-ec2-metadata-token", &token)).await;
+        let json: serde_json::Value = serde_json::from_str(&raw.body).ok()?;
+        let text = |name: &str| json[name].as_str().map(str::to_owned);
         Some(AccessKey { id: text("AccessKeyId")?, secret: text("SecretAccessKey")?, token: text("Token") })
     }
 
-    /// What STS says to whoever has this key.
-    pub(crate) async fn identity(&self, key: &AccessKey) -> Raw {
-        let mut question = self.question(&[]);
-        key.sign(&mut question, "eu-central-1", "sts", SystemTime::now()).expect("sign a question");
-        self.send(question).await
+    /// Calls `GetCallerIdentity` with this key.
+    pub(crate) async fn identity(&self, key: &AccessKey) -> RawResponse {
+        let mut request = self.identity_request(&[]);
+        key.sign(&mut request, "eu-central-1", "sts", SystemTime::now()).expect("sign the request");
+        self.send(request).await
     }
 
-    /// The question who somebody is, before it is signed.
-    pub(crate) fn question(&self, headers: &[(&str, &str)]) -> Request<Bytes> {
+    /// An unsigned `GetCallerIdentity` request.
+    pub(crate) fn identity_request(&self, headers: &[(&str, &str)]) -> Request<Bytes> {
         let mut request = Request::post("/")
             .header("host", self.server.api_url().trim_start_matches("http://"))
             .header("content-type", "application/x-www-form-urlencoded; charset=utf-8");
@@ -137,22 +136,22 @@ impl Stage {
         request.body("Action=GetCallerIdentity&Version=2011-06-15".into()).expect("a request")
     }
 
-    /// Sends a request to the APIs as it is.
-    pub(crate) async fn send(&self, request: Request<Bytes>) -> Raw {
+    /// Sends a request to the AWS APIs unchanged.
+    pub(crate) async fn send(&self, request: Request<Bytes>) -> RawResponse {
         let url = self.server.api_url();
         exchange(url.trim_start_matches("http://"), request).await.expect("an answer")
     }
 
-    /// State and reason of a target, as the API tells them.
+    /// A target's state and reason, from `DescribeTargetHealth`.
     pub(crate) async fn health(&self, group: &GroupView, id: &str, port: u16) -> (String, String) {
         let form = format!(
             "Action=DescribeTargetHealth&TargetGroupArn={}&Targets.member.1.Id={id}&Targets.member.1.Port={port}",
             group.arn
         );
         let raw = self.elb(&form).await;
-        let own = |element| raw.text(element).unwrap_or_default().to_owned();
-        assert_eq!((own("Id"), own("Port")), (id.to_owned(), port.to_string()), "{}", raw.body);
-        (own("State"), own("Reason"))
+        let field = |element| raw.text(element).unwrap_or_default().to_owned();
+        assert_eq!((field("Id"), field("Port")), (id.to_owned(), port.to_string()), "{}", raw.body);
+        (field("State"), field("Reason"))
     }
 
     pub(crate) async fn wait_for_state(&self, group: &GroupView, id: &str, port: u16, wanted: &str) {
@@ -163,21 +162,21 @@ impl Stage {
     }
 
     /// Registers or deregisters a target.
-    pub(crate) async fn change(&self, action: &str, group: &GroupView, id: &str, port: Option<u16>) -> Raw {
+    pub(crate) async fn change(&self, action: &str, group: &GroupView, id: &str, port: Option<u16>) -> RawResponse {
         let port = port.map(|port| format!("&Targets.member.1.Port={port}")).unwrap_or_default();
         let form = format!("Action={action}&TargetGroupArn={}&Targets.member.1.Id={id}{port}", group.arn);
         self.elb(&form).await
     }
 }
 
-/// One request over a connection of its own.
+/// Sends one request over a new connection.
 pub(crate) async fn request(
     url: &str,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
     body: String,
-) -> Result<Raw, String> {
+) -> Result<RawResponse, String> {
     let authority = url.trim_start_matches("http://");
     let mut request = Request::builder().method(method).uri(path).header("host", authority);
     for (name, value) in headers {
@@ -186,32 +185,32 @@ pub(crate) async fn request(
     exchange(authority, request.body(Bytes::from(body)).expect("a request")).await
 }
 
-async fn exchange(authority: &str, request: Request<Bytes>) -> Result<Raw, String> {
+async fn exchange(authority: &str, request: Request<Bytes>) -> Result<RawResponse, String> {
     let what = format!("{} {}", request.method(), request.uri());
     let exchange = async {
         let answer = send(authority, request.map(Full::new)).await.map_err(|error| format!("{error:?}"))?;
         let (head, body) = answer.response.into_parts();
         let body = body.collect().await.map_err(|error| format!("read the answer: {error:?}"))?.to_bytes();
         let body = String::from_utf8_lossy(&body).into_owned();
-        Ok(Raw { status: head.status.as_u16(), headers: head.headers, body })
+        Ok(RawResponse { status: head.status.as_u16(), headers: head.headers, body })
     };
     tokio::time::timeout(DEADLINE, exchange).await.map_err(|_| format!("no answer to {what}"))?
 }
 
-pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<Raw, String> {
+pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<RawResponse, String> {
     request(&address.to_string(), "GET", path, &[], String::new()).await
 }
 
-/// Waits until something is so.
-pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, mut is_so: impl FnMut() -> F) {
+/// Polls until `condition` holds.
+pub(crate) async fn wait_for<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
     let began = Instant::now();
-    while !is_so().await {
+    while !condition().await {
         assert!(began.elapsed() < DEADLINE, "deadline has elapsed: waited {DEADLINE:?} for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// A service that answers with its own address; `/slow` after as long as a test says, `/upload` with the length.
+/// A service that responds with its address. `/slow` waits for `slow_ms`, and `/upload` returns the body's length.
 pub(crate) struct Service {
     pub(crate) address: SocketAddr,
     pub(crate) health: Arc<AtomicU16>,
@@ -246,7 +245,7 @@ impl Service {
         Self { address, health, slow_ms, requests, tasks }
     }
 
-    /// Ends it as a process ends that is killed: what is in flight gets no answer.
+    /// Simulates a killed process: in-flight requests get no response.
     pub(crate) fn kill(self) {
         self.tasks.stop();
     }

@@ -1,16 +1,16 @@
-//! An error as AWS answers it: a code, a status, and words.
+//! AWS error responses.
 
 use hyper::StatusCode;
 
-/// What an API says instead of an answer.
+/// An error's code, HTTP status and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub(crate) struct ApiError {
     pub(crate) code: &'static str,
     pub(crate) status: StatusCode,
     pub(crate) message: String,
 }
 
-impl Refusal {
+impl ApiError {
     /// An error with status 400, as nearly all are.
     pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self::with_status(StatusCode::BAD_REQUEST, code, message)
@@ -20,7 +20,7 @@ impl Refusal {
         Self { code, status, message: message.into() }
     }
 
-    /// Whose fault it is, in the word of the Query APIs.
+    /// The error's `Type` in the Query APIs.
     pub(crate) fn fault(&self) -> &'static str {
         if self.status.is_server_error() { "Receiver" } else { "Sender" }
     }

@@ -1,4 +1,4 @@
-//! A fleet that is measured: real agents, a balancer of ours in this process, and releases to push.
+//! The benchmark fixture: real agents, an in-process load balancer, and releases to push.
 
 use std::{
     path::{Path, PathBuf},
@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, deployinator_client::DeployinatorClient, watch_response::Item};
 use demo::{
-    fleet::{Fleet, SERVICE, Shape},
+    fleet::{Fleet, SERVICE, FleetOptions},
     programs::Programs,
     reaper,
     releases::{self, Recipe},
@@ -20,75 +20,72 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-/// Longest wait for a rollout to end.
-const PATIENCE: Duration = Duration::from_secs(1200);
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(1200);
 
-/// A fleet that is measured. Dropping it ends every process of it, and removes every file.
-pub(crate) struct Stage {
+/// A fleet to measure. Dropping it kills its processes and removes its files.
+pub(crate) struct Fixture {
     pub(crate) fleet: Fleet,
     pub(crate) balancer: Server,
     programs: Programs,
     dir: tempfile::TempDir,
 }
 
-/// Times that the service takes by itself.
+/// The service's startup and shutdown delays.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Service {
     pub(crate) start: Duration,
     pub(crate) stop: Duration,
 }
 
-/// A rollout that has completed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Rolled {
+pub(crate) struct CompletedRollout {
     /// When the push was sent.
     pub(crate) pushed: SystemTime,
-    /// When its end was heard of.
+    /// When the client saw the rollout end.
     pub(crate) ended: SystemTime,
-    /// Its number.
     pub(crate) id: u64,
 }
 
-impl Rolled {
+impl CompletedRollout {
     /// From the push to the end.
     pub(crate) fn took(&self) -> Duration {
         since(self.pushed, self.ended)
     }
 }
 
-/// From one time to a later one; zero where it is not later.
+/// The time between two instants, or zero if `to` is earlier.
 pub(crate) fn since(from: SystemTime, to: SystemTime) -> Duration {
     to.duration_since(from).unwrap_or_default()
 }
 
-impl Stage {
-    /// A fleet that has formed; it runs nothing yet.
-    pub(crate) async fn formed(below: &Path, shape: Shape) -> Result<Self> {
-        let mut stage = Self::set(below, Shape { plaintext: true, ..shape }, Fleet::new).await?;
-        stage.form().await?;
-        Ok(stage)
+impl Fixture {
+    /// Starts a plaintext fleet without a release, and waits until it has formed.
+    pub(crate) async fn formed(parent: &Path, options: FleetOptions) -> Result<Self> {
+        let mut fixture = Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await?;
+        fixture.form().await?;
+        Ok(fixture)
     }
 
-    /// The same whose agents speak TLS. What is measured beside others, or counted on its way, does without.
-    pub(crate) async fn over_tls(below: &Path, shape: Shape) -> Result<Self> {
-        let mut stage = Self::set(below, shape, Fleet::new).await?;
-        stage.form().await?;
-        Ok(stage)
+    /// Like [`Self::formed`], with TLS. Comparisons with other tools and traffic counts use plaintext.
+    pub(crate) async fn over_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
+        let mut fixture = Self::create(parent, options, Fleet::new).await?;
+        fixture.form().await?;
+        Ok(fixture)
     }
 
-    /// A fleet that is not started yet, and whose agents reach each other only through somebody in between.
-    pub(crate) async fn proxied(below: &Path, shape: Shape) -> Result<Self> {
-        Self::set(below, Shape { plaintext: true, ..shape }, Fleet::proxied).await
+    /// An unstarted fleet whose agents reach each other only through proxies.
+    pub(crate) async fn proxied(parent: &Path, options: FleetOptions) -> Result<Self> {
+        Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::proxied).await
     }
 
     /// A fleet that is not started.
-    pub(crate) async fn unstarted(below: &Path, shape: Shape) -> Result<Self> {
-        Self::set(below, Shape { plaintext: true, ..shape }, Fleet::new).await
+    pub(crate) async fn unstarted(parent: &Path, options: FleetOptions) -> Result<Self> {
+        Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await
     }
 
     /// A fleet with TLS that is not started.
-    pub(crate) async fn unstarted_over_tls(below: &Path, shape: Shape) -> Result<Self> {
-        Self::set(below, shape, Fleet::new).await
+    pub(crate) async fn unstarted_over_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
+        Self::create(parent, options, Fleet::new).await
     }
 
     /// Starts a fleet, and waits until it has formed.
@@ -97,28 +94,26 @@ impl Stage {
         self.fleet.formed().await
     }
 
-    async fn set(
-        below: &Path,
-        shape: Shape,
-        fleet: fn(&Path, &Shape, Programs) -> Result<Fleet>,
+    async fn create(
+        parent: &Path,
+        options: FleetOptions,
+        fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
-        let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(below);
-        let dir = dir.with_context(|| format!("make a directory below {}", below.display()))?;
+        let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(parent);
+        let dir = dir.with_context(|| format!("create a directory below {}", parent.display()))?;
         let programs = Programs::find()?;
         let groups = GroupOptions { health_interval: Duration::from_millis(50), ..GroupOptions::default() };
         let balancer = Server::start(Options { groups, ..Options::default() }).await;
         let balancer = balancer.context("start the balancer")?;
-        let shape = Shape { balancer: (!shape.unprobed).then(|| balancer.admin_url()), ..shape };
-        let fleet = fleet(dir.path(), &shape, programs.clone())?;
+        let options = FleetOptions { balancer: (!options.unprobed).then(|| balancer.admin_url()), ..options };
+        let fleet = fleet(dir.path(), &options, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir })
     }
 
-    /// Where the programs are.
     pub(crate) fn programs(&self) -> &Programs {
         &self.programs
     }
 
-    /// Where the fleet keeps its files.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -127,17 +122,17 @@ impl Stage {
         self.dir.path().join("timeline")
     }
 
-    /// What the service says of itself.
+    /// The lifecycle events that the service has recorded.
     pub(crate) fn timeline(&self) -> Result<Vec<Mark>> {
-        Mark::read(&self.timeline_file()).context("read the service's own account")
+        Mark::read(&self.timeline_file()).context("read the service's timeline")
     }
 
-    /// What the balancer says of its targets.
-    pub(crate) fn standings(&self) -> Vec<Change> {
+    /// The target state changes that the balancer has recorded.
+    pub(crate) fn target_changes(&self) -> Vec<Change> {
         self.balancer.changes(SERVICE)
     }
 
-    /// Writes a release of this name.
+    /// Writes a good release that records its timeline.
     pub(crate) fn release(&self, name: &str, service: Service) -> Result<String> {
         let start_ms = u64::try_from(service.start.as_millis())?;
         let first = format!(
@@ -148,7 +143,7 @@ impl Stage {
         self.write(&Recipe { start_ms, first, ..Recipe::good(name) })
     }
 
-    /// Writes any release.
+    /// Writes a release from a recipe.
     pub(crate) fn write(&self, recipe: &Recipe) -> Result<String> {
         let dir = self.dir.path().join("pushed");
         let runs = self.dir.path().join("migrations");
@@ -156,7 +151,7 @@ impl Stage {
         Ok(path.display().to_string())
     }
 
-    /// A connection to one agent, as a caller keeps it.
+    /// Opens a reusable connection to one agent.
     pub(crate) async fn client(&self, number: usize) -> Result<DeployinatorClient<api::Signing>> {
         let address = self.fleet.agents[number].address;
         let client = DeployinatorClient::new(trust::connect(address).await?);
@@ -187,17 +182,17 @@ impl Stage {
     }
 
     /// Pushes a release through one agent and waits there until its rollout has completed.
-    pub(crate) async fn roll(&self, number: usize, source: &str, policy: &v1::Policy) -> Result<Rolled> {
+    pub(crate) async fn roll(&self, number: usize, source: &str, policy: &v1::Policy) -> Result<CompletedRollout> {
         let mut client = self.client(number).await?;
         let pushed = SystemTime::now();
         let push = self.push(&mut client, source, policy).await?;
         let code = self.ended(&mut client, &push).await?;
         let ended = SystemTime::now();
         ensure!(code == 0, "rollout {} of {source} ended with exit code {code}", push.rollout);
-        Ok(Rolled { pushed, ended, id: push.rollout })
+        Ok(CompletedRollout { pushed, ended, id: push.rollout })
     }
 
-    /// Waits until a rollout has ended; its exit code.
+    /// Waits until a rollout has ended, and returns its exit code.
     pub(crate) async fn ended(
         &self,
         client: &mut DeployinatorClient<api::Signing>,
@@ -212,15 +207,15 @@ impl Stage {
                     after: after.take(),
                 };
                 match exit_code(client, request).await {
-                    // As the command line does.
+                    // Retry, as the CLI does.
                     Err(status) if status.code() == Code::Unavailable => eprintln!("  {}", status.message()),
                     code => return Ok(code?),
                 }
                 sleep(Duration::from_secs(1)).await;
             }
         };
-        let ended = timeout(PATIENCE, watch).await;
-        ended.with_context(|| format!("waited {PATIENCE:?} until rollout {} ended", push.rollout))?
+        let ended = timeout(ROLLOUT_TIMEOUT, watch).await;
+        ended.with_context(|| format!("waited {ROLLOUT_TIMEOUT:?} until rollout {} ended", push.rollout))?
     }
 }
 
@@ -229,15 +224,15 @@ async fn exit_code(
     request: v1::WatchRequest,
 ) -> Result<u32, Status> {
     let mut stream = client.watch(request).await?.into_inner();
-    while let Some(answer) = stream.message().await? {
-        if let Some(Item::Ended(ended)) = answer.item {
+    while let Some(response) = stream.message().await? {
+        if let Some(Item::Ended(ended)) = response.item {
             return Ok(ended.exit_code);
         }
     }
-    Err(Status::aborted("the watch of a rollout broke off"))
+    Err(Status::aborted("the watch stream ended before the rollout"))
 }
 
-/// Waits as short as possible; `slots` hosts at once, the first wave as large.
+/// A policy that changes `slots` hosts at once, including in the canary wave.
 pub(crate) fn policy(slots: u32, soak: Duration) -> v1::Policy {
     v1::Policy {
         max_unavailable: Some(slots),
@@ -247,15 +242,16 @@ pub(crate) fn policy(slots: u32, soak: Duration) -> v1::Policy {
     }
 }
 
-impl Drop for Stage {
+impl Drop for Fixture {
     fn drop(&mut self) {
-        // Agents first: they would start their keepers again. All at once, or the others take the machine in their search for a leader.
+        // Kill the agents first, because they would restart their keepers. Signal all at once, or the survivors
+        // saturate the machine while looking for a leader.
         for number in 0..self.fleet.agents.len() {
             let _ = self.fleet.signal(number, Signal::KILL);
         }
         for number in 0..self.fleet.agents.len() {
             if self.fleet.agents[number].runs() {
-                // One that has ended by itself is as wanted.
+                // The agent may have exited already.
                 let _ = self.fleet.kill(number);
             }
         }
