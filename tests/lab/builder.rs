@@ -1,4 +1,4 @@
-//! Where releases are built, signed and published, as a CI job would: a Nix store of its own, and a cache that it copies to.
+//! Builds, signs and publishes releases as a CI job would, with its own Nix store.
 
 use std::{
     env, fs,
@@ -12,7 +12,7 @@ use demo::{
     releases::{self, Recipe},
 };
 
-/// Settings for Nix that hold wherever a lab runs it.
+/// The settings for every use of Nix in the lab.
 pub(crate) const NIX_CONFIG: &str =
     "sandbox = false\nexperimental-features = nix-command\nbuild-users-group =\nsubstituters =\n";
 
@@ -21,12 +21,12 @@ pub(crate) const NIX_CONFIG: &str =
 pub(crate) struct Builder {
     dir: PathBuf,
     service: PathBuf,
-    /// What hosts have to trust.
+    /// The key that hosts must trust.
     pub(crate) public_key: String,
 }
 
 impl Builder {
-    /// One with an empty store and a new key.
+    /// Creates a builder with an empty store and a new key.
     pub(crate) fn new(dir: &Path) -> Result<Self> {
         let dir = dir.join("builder");
         fs::create_dir_all(dir.join("nix/store")).context("make the builder's store")?;
@@ -43,35 +43,35 @@ impl Builder {
         Ok(builder)
     }
 
-    /// Builds a release; nobody else has it yet.
+    /// Builds a release without publishing it.
     pub(crate) fn build(&self, recipe: &Recipe) -> Result<String> {
         let runs = self.dir.join("migrations");
-        let made = releases::write(&self.dir, recipe, &self.service, &runs).context("write a release")?;
-        self.build_from(&recipe.name, &made)
+        let folder = releases::write(&self.dir, recipe, &self.service, &runs).context("write a release")?;
+        self.build_from(&recipe.name, &folder)
     }
 
-    /// Builds what is in a folder, under this name.
-    pub(crate) fn build_from(&self, name: &str, made: &Path) -> Result<String> {
-        self.nix_build(&format!("-E '{}'", expression(name, made)))
+    /// Builds a store path with this name from a folder.
+    pub(crate) fn build_from(&self, name: &str, folder: &Path) -> Result<String> {
+        self.nix_build(&format!("-E '{}'", expression(name, folder)))
     }
 
-    /// Builds what these words of a shell tell `nix-build` to.
-    pub(crate) fn nix_build(&self, words: &str) -> Result<String> {
-        let path = self.run(&format!("nix-build --no-out-link {words}"))?;
+    /// Runs `nix-build` with these shell arguments.
+    pub(crate) fn nix_build(&self, arguments: &str) -> Result<String> {
+        let path = self.run(&format!("nix-build --no-out-link {arguments}"))?;
         Ok(path.trim().to_owned())
     }
 
-    /// Signs it, so that hosts take it.
+    /// Signs a store path, so that hosts accept it.
     pub(crate) fn sign(&self, path: &str) -> Result<()> {
         self.run(&format!("nix store sign -k {}/secret.key -r {path}", self.dir.display())).map(drop)
     }
 
-    /// Copies it to the cache.
+    /// Copies a store path to the cache.
     pub(crate) fn publish(&self, path: &str, cache: &Path) -> Result<()> {
         self.run(&format!("nix copy --to 'file://{}?compression=zstd' {path}", cache.display())).map(drop)
     }
 
-    /// What it signs with.
+    /// The signing key.
     pub(crate) fn secret_key(&self) -> Result<Vec<u8>> {
         fs::read(self.secret_key_file()).context("read the secret key")
     }
@@ -96,19 +96,19 @@ impl Builder {
     }
 
     fn run(&self, line: &str) -> Result<String> {
-        let said = self.command(line).output().context("run the builder")?;
-        if !said.status.success() {
-            bail!("{line}: {}: {}", said.status, String::from_utf8_lossy(&said.stderr).trim());
+        let output = self.command(line).output().context("run the builder")?;
+        if !output.status.success() {
+            bail!("{line}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
         }
-        Ok(String::from_utf8_lossy(&said.stdout).into_owned())
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 
-/// What Nix builds from a folder, under this name.
-pub(crate) fn expression(name: &str, made: &Path) -> String {
+/// A derivation that copies a folder.
+pub(crate) fn expression(name: &str, folder: &Path) -> String {
     format!(
         "derivation {{ name = \"{name}\"; system = builtins.currentSystem; builder = \"/bin/sh\"; \
          args = [ \"-c\" \"PATH=/usr/bin:/bin; cp -r {} $out\" ]; }}",
-        made.display()
+        folder.display()
     )
 }

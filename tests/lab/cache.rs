@@ -1,4 +1,4 @@
-//! A binary cache: a folder over HTTP, as hosts reach it, and as builders write to it. It can go dark, also in the middle of an answer.
+//! A binary cache over HTTP, for hosts and builders. It can stop responding, even in the middle of a response.
 
 use std::{
     convert::Infallible,
@@ -21,25 +21,21 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpListener, task::AbortHandle};
 
-/// How it answers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Manner {
-    /// As asked.
-    Lit,
-    /// So many archives are answered; the next one breaks off in its middle, and then nobody is answered.
-    Whole(u32),
-    /// Nobody is answered.
-    Dark,
+enum Mode {
+    Normal,
+    /// Serves this many archives, stalls halfway through the next, and then hangs.
+    HangAfter(u32),
+    /// Never responds.
+    Hanging,
 }
 
-/// The cache. Dropping it ends it.
+/// The cache server. It stops on drop.
 #[derive(Debug)]
 pub(crate) struct Cache {
-    /// Where hosts find it.
     pub(crate) url: String,
-    /// Where its files are.
     pub(crate) folder: PathBuf,
-    manner: Arc<Mutex<Manner>>,
+    mode: Arc<Mutex<Mode>>,
     serving: AbortHandle,
 }
 
@@ -49,35 +45,35 @@ impl Cache {
         std::fs::create_dir_all(folder).context("make the cache's folder")?;
         let listener = TcpListener::bind(address).await.context("listen as a binary cache")?;
         let url = format!("http://{}", listener.local_addr().context("its address")?);
-        let manner = Arc::new(Mutex::new(Manner::Lit));
+        let mode = Arc::new(Mutex::new(Mode::Normal));
         let folder = folder.to_owned();
-        let shared = manner.clone();
+        let shared = mode.clone();
         let files = folder.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let _ = stream.set_nodelay(true);
                 let shared = shared.clone();
                 let files = files.clone();
-                let answer = service_fn(move |request| answer(shared.clone(), files.clone(), request));
-                // Whoever ends a connection early is told so by it.
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer));
+                let respond = service_fn(move |request| respond(shared.clone(), files.clone(), request));
+                // Connection errors concern only the client.
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }
         });
-        Ok(Self { url, folder, manner, serving: serving.abort_handle() })
+        Ok(Self { url, folder, mode, serving: serving.abort_handle() })
     }
 
-    /// From now on nobody gets an answer, or everybody again.
-    pub(crate) fn go_dark(&self, dark: bool) {
-        self.set(if dark { Manner::Dark } else { Manner::Lit });
+    /// Stops or resumes responding.
+    pub(crate) fn set_hanging(&self, hanging: bool) {
+        self.set(if hanging { Mode::Hanging } else { Mode::Normal });
     }
 
-    /// So many archives can still be fetched; the one after them breaks off in its middle, and from then on nobody gets an answer.
-    pub(crate) fn go_dark_after(&self, archives: u32) {
-        self.set(Manner::Whole(archives));
+    /// Serves this many more archives, stalls halfway through the next, and then stops responding.
+    pub(crate) fn hang_after(&self, archives: u32) {
+        self.set(Mode::HangAfter(archives));
     }
 
-    fn set(&self, manner: Manner) {
-        *self.manner.lock().unwrap_or_else(PoisonError::into_inner) = manner;
+    fn set(&self, mode: Mode) {
+        *self.mode.lock().unwrap_or_else(PoisonError::into_inner) = mode;
     }
 }
 
@@ -87,7 +83,7 @@ impl Drop for Cache {
     }
 }
 
-/// A file, or the first half of one, after which nothing comes.
+/// A response body, which may stall halfway.
 struct File {
     bytes: Option<Bytes>,
     held_back: u64,
@@ -114,26 +110,26 @@ impl Body for File {
     }
 }
 
-async fn answer(
-    manner: Arc<Mutex<Manner>>,
+async fn respond(
+    mode: Arc<Mutex<Mode>>,
     folder: PathBuf,
     request: Request<Incoming>,
 ) -> Result<Response<File>, Infallible> {
     let path = request.uri().path().trim_start_matches('/');
     let half = {
-        let mut manner = manner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mode = mode.lock().unwrap_or_else(PoisonError::into_inner);
         let archive = path.starts_with("nar/");
-        match *manner {
-            Manner::Whole(0) if archive => {
-                *manner = Manner::Dark;
+        match *mode {
+            Mode::HangAfter(0) if archive => {
+                *mode = Mode::Hanging;
                 Some(true)
             }
-            Manner::Whole(archives) if archive => {
-                *manner = Manner::Whole(archives - 1);
+            Mode::HangAfter(archives) if archive => {
+                *mode = Mode::HangAfter(archives - 1);
                 Some(false)
             }
-            Manner::Lit | Manner::Whole(_) => Some(false),
-            Manner::Dark => None,
+            Mode::Normal | Mode::HangAfter(_) => Some(false),
+            Mode::Hanging => None,
         }
     };
     let Some(half) = half else { return std::future::pending().await };

@@ -24,32 +24,32 @@ use tonic::transport::Channel;
 use crate::{
     builder::{Builder, NIX_CONFIG},
     cache::Cache,
-    layout::{Around, Layout},
-    machine::{Machine, Make},
-    net::{self, Net, US},
+    layout::{Layout, Resources},
+    machine::{Machine, MachineOptions},
+    net::{self, LAB_ADDRESS, Net},
 };
 
-/// Longest wait for anything, on a machine that does much else.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(150);
+/// The timeout of every wait, long enough for a busy machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(150);
 /// Behind an NLB agents drain for its lag and this much more, instead of two minutes. Long requests end within it.
 const NLB_DRAIN_MARGIN: Duration = Duration::from_secs(10);
-/// Where agents listen.
+/// The agents' port.
 pub(crate) const AGENT: u16 = 7100;
-/// Where the first service's requests go; those of the next ones go to the ports after it.
+/// The balancer's port for the first service. Further services use the following ports.
 const FRONT: u16 = 80;
 /// The name of a lab's first service, and of its group.
 pub(crate) const WEB: &str = "web";
-/// Who asks the agents, as AWS knows it.
+/// The IAM user who runs the CLI.
 pub(crate) const ENGINEER: &str = "engineer";
-/// Who has this tag with this value is a host of the fleet.
+/// The tag that marks an instance as a host of the fleet.
 pub(crate) const TAG: (&str, &str) = ("deployinator:cluster", "lab");
 
-/// The file of the services' own account, in the lab's folder.
+/// The file in the lab's folder where services log their starts and stops.
 const TIMELINE: &str = "timeline";
 
 /// A lab. Dropping it ends all that runs in it.
 pub(crate) struct Lab {
-    /// The cloud's control door.
+    /// The control API of fakeaws.
     pub(crate) cloud: Control,
     /// The binary cache.
     pub(crate) cache: Cache,
@@ -57,16 +57,16 @@ pub(crate) struct Lab {
     pub(crate) builder: Builder,
     /// The hosts.
     pub(crate) hosts: Vec<Machine>,
-    /// Where requests to the services go that have a balancer.
+    /// The balancer's address for each service that has one.
     pub(crate) fronts: BTreeMap<String, SocketAddr>,
-    /// How long long requests take, in milliseconds.
+    /// The duration of long requests, in milliseconds.
     pub(crate) long_ms: RangeInclusive<u64>,
-    /// For how long an NLB goes on with a target that has left; none where HAProxy is no NLB.
+    /// How long the NLB keeps using a deregistered target. `None` if HAProxy does not emulate an NLB.
     pub(crate) lag: Option<Duration>,
     /// The network between them.
     pub(crate) net: Net,
     configuration: String,
-    person: AccessKey,
+    access_key: AccessKey,
     programs: Programs,
     server: Server,
     dir: tempfile::TempDir,
@@ -74,11 +74,11 @@ pub(crate) struct Lab {
 
 impl Lab {
     /// Sets up a cloud, with hosts that are off.
-    pub(crate) async fn set(layout: Layout) -> Result<Self> {
+    pub(crate) async fn new(layout: Layout) -> Result<Self> {
         let net = Net::new()?;
         let dir =
             tempfile::Builder::new().prefix("deployinator-lab-").tempdir().context("make a directory")?;
-        let at = |port| SocketAddr::from((US, port));
+        let at = |port| SocketAddr::from((LAB_ADDRESS, port));
         let options = Options {
             api: at(4566),
             metadata: SocketAddr::from((Ipv4Addr::new(169, 254, 169, 254), 80)),
@@ -93,19 +93,19 @@ impl Lab {
         let mut arns = BTreeMap::new();
         for (port, service) in (FRONT..).zip(&layout.services) {
             let Some(group) = &service.group else { continue };
-            let made = cloud.put_group(service.name, group).await.context("make a target group")?;
-            arns.insert(service.name, made.arn);
+            let created = cloud.put_group(service.name, group).await.context("make a target group")?;
+            arns.insert(service.name, created.arn);
             let listener = NewListener { address: at(port), group: service.name.to_owned() };
-            let made = cloud.listen("front", &listener).await.context("make a listener")?;
-            fronts.insert(service.name.to_owned(), made.address);
+            let created = cloud.listen("front", &listener).await.context("make a listener")?;
+            fronts.insert(service.name.to_owned(), created.address);
         }
-        let person = cloud.make_key(&NewKey::user(ENGINEER)).await.context("make somebody a key")?;
+        let access_key = cloud.make_key(&NewKey::user(ENGINEER)).await.context("create an access key")?;
         let cache = Cache::start(&dir.path().join("cache"), at(8092)).await?;
         let builder = Builder::new(dir.path())?;
         let programs = Programs::find()?;
         let timeline = dir.path().join(TIMELINE);
-        let around = Around { cache: &cache.url, key: &builder.public_key, timeline: &timeline };
-        let configuration = layout.configuration(&around, &arns);
+        let resources = Resources { cache: &cache.url, key: &builder.public_key, timeline: &timeline };
+        let configuration = layout.configuration(&resources, &arns);
         let mut lab = Self {
             cloud,
             cache,
@@ -116,32 +116,32 @@ impl Lab {
             lag: layout.lag,
             net,
             configuration,
-            person,
+            access_key,
             programs,
             server,
             dir,
         };
         for _ in 0..layout.hosts {
-            lab.launch(Make::default()).await?;
+            lab.launch(MachineOptions::default()).await?;
         }
         Ok(lab)
     }
 
     /// Launches one more instance, and leaves it off.
-    pub(crate) async fn launch(&mut self, mut make: Make) -> Result<usize> {
+    pub(crate) async fn launch(&mut self, mut options: MachineOptions) -> Result<usize> {
         let number = u8::try_from(self.hosts.len() + 1).context("too many hosts")?;
-        make.environment.extend([
+        options.environment.extend([
             ("AWS_ENDPOINT_URL".to_owned(), self.server.api_url()),
             ("NIX_CONFIG".to_owned(), NIX_CONFIG.to_owned()),
             ("RUST_BACKTRACE".to_owned(), "0".to_owned()),
         ]);
         if let Some(lag) = self.lag {
             let drain = (lag + NLB_DRAIN_MARGIN).as_secs().to_string();
-            make.environment.push(("DEPLOYINATOR_NLB_DRAIN_SECS".to_owned(), drain));
+            options.environment.push(("DEPLOYINATOR_NLB_DRAIN_SECS".to_owned(), drain));
         }
-        let userdata = make.first_boot.as_ref().map(|first| first.userdata.clone());
-        let has_public_address = make.has_public_address;
-        let machine = Machine::new(&self.net, number, self.dir.path(), make)?;
+        let userdata = options.first_boot.as_ref().map(|first| first.userdata.clone());
+        let has_public_address = options.has_public_address;
+        let machine = Machine::new(&self.net, number, self.dir.path(), options)?;
         let zone = ["a", "b", "c"][usize::from(number) % 3];
         let instance = NewInstance {
             id: Some(instance(number)),
@@ -163,7 +163,7 @@ impl Lab {
         Ok(self.hosts.len() - 1)
     }
 
-    /// Where all of the cloud's APIs are.
+    /// The endpoint of all fakeaws APIs.
     pub(crate) fn api(&self) -> String {
         self.server.api_url()
     }
@@ -173,7 +173,7 @@ impl Lab {
         &self.configuration
     }
 
-    /// A folder of this lab's own.
+    /// The lab's temporary directory.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -211,20 +211,22 @@ impl Lab {
         Ok(path)
     }
 
-    /// The command line, with every agent to speak to.
-    pub(crate) fn cli(&self, words: &[&str]) -> Command {
+    /// A CLI command that knows the addresses of all agents.
+    pub(crate) fn cli(&self, arguments: &[&str]) -> Command {
         let agents: Vec<String> = self.hosts.iter().map(|host| format!("{}:{AGENT}", host.address)).collect();
         let mut command = Command::new(&self.programs.cli);
-        command.args(words).env("DEPLOYINATOR_AGENTS", agents.join(",")).stdin(Stdio::null());
-        // As somebody types it who is signed in at AWS, and has nothing else.
+        command.args(arguments).env("DEPLOYINATOR_AGENTS", agents.join(",")).stdin(Stdio::null());
+        // The user has AWS credentials and no other configuration.
         command.env("DEPLOYINATOR_TLS", "aws:lab").env("HOME", self.dir.path());
         command.env("AWS_ENDPOINT_URL", self.server.api_url()).env("AWS_REGION", Settings::default().region);
-        command.env("AWS_ACCESS_KEY_ID", &self.person.id).env("AWS_SECRET_ACCESS_KEY", &self.person.secret);
+        command
+            .env("AWS_ACCESS_KEY_ID", &self.access_key.id)
+            .env("AWS_SECRET_ACCESS_KEY", &self.access_key.secret);
         command.kill_on_drop(true);
         command
     }
 
-    /// A connection to a host's agent by the socket that only root can open: without a process in between, and without AWS.
+    /// Connects to an agent's root-only socket, which needs neither the CLI nor AWS.
     pub(crate) async fn client(&self, host: usize) -> Result<DeployinatorClient<Channel>> {
         let socket = self.hosts[host].socket().display().to_string();
         DeployinatorClient::connect(format!("unix://{socket}"))
@@ -232,69 +234,78 @@ impl Lab {
             .with_context(|| format!("connect to {socket}"))
     }
 
-    /// Runs the command line to its end.
-    pub(crate) async fn ask(&self, words: &[&str]) -> Result<Output> {
-        let ended = timeout(Duration::from_secs(300), self.cli(words).output()).await;
+    /// Runs the CLI to completion.
+    pub(crate) async fn run_cli(&self, arguments: &[&str]) -> Result<Output> {
+        let ended = timeout(Duration::from_secs(300), self.cli(arguments).output()).await;
         ended
-            .with_context(|| format!("deployinator {} does not end", words.join(" ")))?
+            .with_context(|| format!("deployinator {} timed out", arguments.join(" ")))?
             .context("run the CLI")
     }
 
-    /// Pushes a release of the first service, waits for its end, and says with which exit code.
+    /// Like [`Self::push_to`], for the first service.
     pub(crate) async fn push(&self, path: &str, policy: &str) -> Result<(i32, String)> {
         self.push_to(WEB, path, policy).await
     }
 
-    /// Pushes a release of a service, waits for its end, and says with which exit code.
+    /// Pushes a release and waits for the rollout. Returns the exit code and the output.
     pub(crate) async fn push_to(&self, service: &str, path: &str, policy: &str) -> Result<(i32, String)> {
         let policy = self.policy(policy)?.display().to_string();
-        let said = self.ask(&["push", path, "--service", service, "--policy", &policy, "--wait"]).await?;
+        let output =
+            self.run_cli(&["push", path, "--service", service, "--policy", &policy, "--wait"]).await?;
         let text =
-            format!("{}{}", String::from_utf8_lossy(&said.stdout), String::from_utf8_lossy(&said.stderr));
-        Ok((said.status.code().unwrap_or(-1), text))
+            format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        Ok((output.status.code().unwrap_or(-1), text))
     }
 
-    /// Where services note what they do when.
+    /// The file where services log their starts and stops.
     pub(crate) fn timeline(&self) -> PathBuf {
         self.dir.path().join(TIMELINE)
     }
 
     /// Writes a policy.
     pub(crate) fn policy(&self, text: &str) -> Result<PathBuf> {
-        // One of its own: two services may be pushed to at once.
+        // Use a unique file, because two services may be pushed at once.
         let file = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile_in(self.dir.path());
         let (_, path) = file.context("make a policy")?.keep().context("keep a policy")?;
         fs::write(&path, text).context("write a policy")?;
         Ok(path)
     }
 
-    /// What `status` says.
+    /// The JSON output of `status`.
     pub(crate) async fn status(&self) -> Result<Value> {
-        let said = self.ask(&["status", "--output", "json"]).await?;
+        let output = self.run_cli(&["status", "--output", "json"]).await?;
         ensure!(
-            said.status.success(),
+            output.status.success(),
             "status: {}{}",
-            String::from_utf8_lossy(&said.stdout),
-            String::from_utf8_lossy(&said.stderr)
+            String::from_utf8_lossy(&output.stdout),
+            String::from_utf8_lossy(&output.stderr)
         );
-        serde_json::from_slice(&said.stdout).context("read the status")
+        serde_json::from_slice(&output.stdout).context("read the status")
     }
 
-    /// Waits for something.
-    pub(crate) async fn wait(&self, what: &str, there: impl AsyncFn(&Self) -> Result<bool>) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Polls until `condition` is true. Errors are retried.
+    pub(crate) async fn wait(
+        &self,
+        what: &str,
+        condition: impl AsyncFn(&Self) -> Result<bool>,
+    ) -> Result<()> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let last = match there(self).await {
+            let last = match condition(self).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => "not yet".to_owned(),
                 Err(error) => format!("{error:#}"),
             };
-            ensure!(Instant::now() < deadline, "waited {} s for: {what}; last: {last}", PATIENCE.as_secs());
+            ensure!(
+                Instant::now() < deadline,
+                "waited {} s for: {what}; last: {last}",
+                WAIT_TIMEOUT.as_secs()
+            );
             sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// The ends of the agents' logs, for whoever looks at a failure.
+    /// The tails of the agents' logs, for diagnosing a failure.
     pub(crate) fn logs(&self) -> String {
         log_tails(&self.hosts)
     }
@@ -312,7 +323,7 @@ pub(crate) fn log_tails(hosts: &[Machine]) -> String {
     text
 }
 
-/// The id of the instance that a host is.
+/// A host's instance id.
 pub(crate) fn instance(number: u8) -> String {
     format!("i-{number:017x}")
 }

@@ -1,4 +1,4 @@
-//! Stands in for GitHub: registers runners of an organisation, and has one job for those that are.
+//! A fake GitHub that registers an organisation's runners and offers one job.
 
 use std::{
     convert::Infallible,
@@ -13,14 +13,14 @@ use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpListener, task::AbortHandle};
 
-/// Who may register runners of the organisation `acme`.
+/// The token that may register runners of the organisation `acme`.
 pub(crate) const TOKEN: &str = "github_pat_good";
-/// What it says to anybody else.
+/// The response to any other token.
 pub(crate) const REFUSAL: &str = "Bad credentials";
-/// What a runner registers itself with.
+/// The runner's registration token.
 const REGISTRATION: &str = "AABF3JGZ";
 
-/// The stand-in. Dropping it ends it.
+/// The server. It stops on drop.
 pub(crate) struct GitHub {
     /// When its job was taken.
     taken: Arc<OnceLock<Instant>>,
@@ -28,21 +28,21 @@ pub(crate) struct GitHub {
 }
 
 impl GitHub {
-    /// Listens there, with a job whose steps are this script.
+    /// Starts the server. `job` is the script that a runner receives.
     pub(crate) async fn start(address: SocketAddr, job: String) -> Result<Self> {
         let listener = TcpListener::bind(address).await.context("listen as GitHub")?;
         let job: Arc<str> = job.into();
         let taken = Arc::<OnceLock<Instant>>::default();
-        let takes = taken.clone();
+        let shared_taken = taken.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let job = job.clone();
-                let takes = takes.clone();
-                let answer = service_fn(move |request| {
-                    let answer = answer(&request, &job, &takes);
-                    async { Ok::<_, Infallible>(answer) }
+                let shared_taken = shared_taken.clone();
+                let respond = service_fn(move |request| {
+                    let respond = respond(&request, &job, &shared_taken);
+                    async { Ok::<_, Infallible>(respond) }
                 });
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer));
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }
         });
         Ok(Self { taken, serving: serving.abort_handle() })
@@ -60,9 +60,10 @@ impl Drop for GitHub {
     }
 }
 
-fn answer(request: &Request<Incoming>, job: &str, taken: &OnceLock<Instant>) -> Response<String> {
-    let said = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let has = |token: &str| said.strip_prefix("Bearer ") == Some(token);
+fn respond(request: &Request<Incoming>, job: &str, taken: &OnceLock<Instant>) -> Response<String> {
+    let authorization =
+        request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let has = |token: &str| authorization.strip_prefix("Bearer ") == Some(token);
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::POST, "/orgs/acme/actions/runners/registration-token") if has(TOKEN) => {
             (StatusCode::CREATED, REGISTRATION)

@@ -1,5 +1,5 @@
-//! A second load balancer before the same hosts: real HAProxy, which is told all the time what the group's targets are. What is wrong with
-//! fakeaws' own data plane, or is only forgiven by it, it shows.
+//! A real HAProxy that mirrors the targets of a fakeaws group. It exposes failures that fakeaws' own data plane would
+//! get wrong or tolerate.
 
 use std::{
     collections::BTreeMap,
@@ -21,43 +21,42 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::net::{US, address};
+use crate::net::{LAB_ADDRESS, address};
 
-/// Most hosts that it knows.
+/// The maximum number of hosts.
 const HOSTS: u8 = 16;
 /// Each host has two servers: the one of its number, and one for its second port.
 const SERVERS: u8 = 2 * HOSTS;
-/// How long it takes until it is told, as with an ALB.
+/// The delay until a change reaches HAProxy, as with an ALB.
 const LAG: Duration = Duration::from_millis(50);
-/// Longest wait for it to come up.
-const START: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What it is told about a host.
+/// The state of a server in HAProxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Told {
-    /// It gets requests.
+enum ServerState {
+    /// Receives requests.
     Ready(u16),
-    /// It gets no more, and finishes what it has.
+    /// Finishes its requests, and receives no new ones.
     Drain(u16),
-    /// It is no target: whatever it has is cut.
+    /// Is not a target. Its connections are closed.
     Gone,
 }
 
-/// HAProxy before the targets of a group. Dropping it ends it.
+/// HAProxy in front of a target group. It stops on drop.
 #[derive(Debug)]
 pub(crate) struct Haproxy {
-    /// Where requests go.
+    /// The frontend's address.
     pub(crate) front: SocketAddr,
-    telling: AbortHandle,
+    sync_task: AbortHandle,
     _process: Child,
     _dir: tempfile::TempDir,
 }
 
 impl Haproxy {
-    /// Starts one that knows the group's targets. With a lag it is an NLB: it passes on connections and cuts none, and a target gets new ones
-    /// for so long after it has left, whatever the API says.
+    /// Starts HAProxy with the group's targets. With `lag`, it emulates an NLB: it forwards TCP, never closes
+    /// connections, and sends new ones to a deregistered target for that long, whatever the API reports.
     pub(crate) async fn start(cloud: Control, group: &str, lag: Option<Duration>) -> Result<Self> {
-        let free = TcpListener::bind((US, 0)).await.context("find a port for HAProxy")?;
+        let free = TcpListener::bind((LAB_ADDRESS, 0)).await.context("find a port for HAProxy")?;
         let front = free.local_addr().context("its address")?;
         drop(free);
         let dir = tempfile::tempdir().context("make a directory for HAProxy")?;
@@ -68,33 +67,33 @@ impl Haproxy {
         command.args(["-db", "-q", "-f"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
         let process = command.spawn().context("start HAProxy")?;
         let group = group.to_owned();
-        let told = BTreeMap::new();
+        let applied = BTreeMap::new();
         let left = BTreeMap::new();
-        let mut teller = Teller { cloud, group, socket, told, lag, left };
-        let deadline = Instant::now() + START;
-        while let Err(error) = teller.tell().await {
+        let mut targets = TargetSync { cloud, group, socket, applied, lag, left };
+        let deadline = Instant::now() + START_TIMEOUT;
+        while let Err(error) = targets.sync().await {
             ensure!(Instant::now() < deadline, "HAProxy does not come up: {error:#}");
             sleep(LAG).await;
         }
-        let telling = tokio::spawn(async move {
+        let sync_task = tokio::spawn(async move {
             loop {
                 sleep(LAG).await;
-                if let Err(error) = teller.tell().await {
-                    eprintln!("tell HAProxy: {error:#}");
+                if let Err(error) = targets.sync().await {
+                    eprintln!("update HAProxy: {error:#}");
                 }
             }
         });
-        Ok(Self { front, telling: telling.abort_handle(), _process: process, _dir: dir })
+        Ok(Self { front, sync_task: sync_task.abort_handle(), _process: process, _dir: dir })
     }
 }
 
 impl Drop for Haproxy {
     fn drop(&mut self) {
-        self.telling.abort();
+        self.sync_task.abort();
     }
 }
 
-/// It hides nothing: no request is tried twice or given to another host.
+/// Disables retries and redispatch, so that every failure is visible.
 fn configuration(socket: &Path, front: SocketAddr, is_network: bool) -> String {
     let mode = if is_network { "mode tcp" } else { "mode http\n    http-reuse always" };
     format!(
@@ -119,39 +118,39 @@ backend group
     )
 }
 
-/// Tells HAProxy what has changed about the targets.
-struct Teller {
+/// Copies target changes to HAProxy.
+struct TargetSync {
     cloud: Control,
     group: String,
     socket: PathBuf,
-    told: BTreeMap<u8, Told>,
+    applied: BTreeMap<u8, ServerState>,
     lag: Option<Duration>,
-    /// Since when those that an NLB still sends to have left.
+    /// When each target that the NLB still uses was deregistered.
     left: BTreeMap<u8, Instant>,
 }
 
-impl Teller {
-    async fn tell(&mut self) -> Result<()> {
+impl TargetSync {
+    async fn sync(&mut self) -> Result<()> {
         let targets = self.cloud.targets(&self.group).await.context("ask for the targets")?;
         for number in 1..=SERVERS {
-            let wanted = self.in_time(number, standing(&targets, number));
-            if self.told.get(&number).copied().unwrap_or(Told::Gone) != wanted {
-                self.say(&words(number, wanted)).await?;
-                self.told.insert(number, wanted);
+            let wanted = self.apply_lag(number, desired_state(&targets, number));
+            if self.applied.get(&number).copied().unwrap_or(ServerState::Gone) != wanted {
+                self.send(&commands(number, wanted)).await?;
+                self.applied.insert(number, wanted);
             }
         }
         Ok(())
     }
 
-    /// What it is to do by now, where this is what it will have to do.
-    fn in_time(&mut self, number: u8, wanted: Told) -> Told {
+    /// The state to set now, given the eventual state and the NLB's lag.
+    fn apply_lag(&mut self, number: u8, wanted: ServerState) -> ServerState {
         let Some(lag) = self.lag else { return wanted };
-        match (self.told.get(&number), wanted) {
-            (Some(Told::Ready(port)), Told::Drain(_) | Told::Gone) => {
+        match (self.applied.get(&number), wanted) {
+            (Some(ServerState::Ready(port)), ServerState::Drain(_) | ServerState::Gone) => {
                 let left = self.left.entry(number).or_insert_with(Instant::now);
-                if left.elapsed() < lag { Told::Ready(*port) } else { Told::Drain(*port) }
+                if left.elapsed() < lag { ServerState::Ready(*port) } else { ServerState::Drain(*port) }
             }
-            (Some(Told::Drain(port)), Told::Gone) => Told::Drain(*port),
+            (Some(ServerState::Drain(port)), ServerState::Gone) => ServerState::Drain(*port),
             _ => {
                 self.left.remove(&number);
                 wanted
@@ -159,13 +158,17 @@ impl Teller {
         }
     }
 
-    async fn say(&self, words: &str) -> Result<()> {
+    async fn send(&self, commands: &str) -> Result<()> {
         let mut stream = UnixStream::connect(&self.socket).await.context("connect to HAProxy")?;
-        stream.write_all(format!("{words}\n").as_bytes()).await.context("speak to HAProxy")?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await.context("hear HAProxy")?;
+        stream.write_all(format!("{commands}\n").as_bytes()).await.context("write to HAProxy")?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.context("read from HAProxy")?;
         let bad = ["Unknown", "No such", "Invalid", "Permission", "Can't"];
-        ensure!(!bad.iter().any(|word| said.contains(word)), "HAProxy on {words:?}: {}", said.trim());
+        ensure!(
+            !bad.iter().any(|word| response.contains(word)),
+            "HAProxy on {commands:?}: {}",
+            response.trim()
+        );
         Ok(())
     }
 }
@@ -174,31 +177,31 @@ fn host_of(server: u8) -> u8 {
     (server - 1) % HOSTS + 1
 }
 
-/// What HAProxy is to do with a server.
-fn standing(targets: &[TargetView], number: u8) -> Told {
+/// The state that a server should have.
+fn desired_state(targets: &[TargetView], number: u8) -> ServerState {
     let instance = crate::fleet::instance(host_of(number));
     let ip = address(host_of(number)).to_string();
-    let mut its = targets.iter().filter(|target| target.id == instance || target.id == ip);
-    let Some(target) = its.find(|target| (target.port == BESIDE_PORT) == (number > HOSTS)) else {
-        return Told::Gone;
+    let mut matching = targets.iter().filter(|target| target.id == instance || target.id == ip);
+    let Some(target) = matching.find(|target| (target.port == BESIDE_PORT) == (number > HOSTS)) else {
+        return ServerState::Gone;
     };
     match target.state.as_str() {
-        "healthy" => Told::Ready(target.port),
-        "unused" => Told::Gone,
-        _ => Told::Drain(target.port),
+        "healthy" => ServerState::Ready(target.port),
+        "unused" => ServerState::Gone,
+        _ => ServerState::Drain(target.port),
     }
 }
 
-fn words(number: u8, wanted: Told) -> String {
+fn commands(number: u8, wanted: ServerState) -> String {
     let server: String = format!("group/h{number}");
     let address: Ipv4Addr = address(host_of(number));
     match wanted {
-        Told::Ready(port) => {
+        ServerState::Ready(port) => {
             format!("set server {server} addr {address} port {port}; set server {server} state ready")
         }
-        Told::Drain(port) => {
+        ServerState::Drain(port) => {
             format!("set server {server} addr {address} port {port}; set server {server} state drain")
         }
-        Told::Gone => format!("set server {server} state maint; shutdown sessions server {server}"),
+        ServerState::Gone => format!("set server {server} state maint; shutdown sessions server {server}"),
     }
 }

@@ -16,19 +16,19 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use tests::within;
+use tests::poll_until;
 
 use crate::{net, workstation::Workstation};
 
 pub(crate) const DOMAIN: &str = "shop.example.com";
 /// A domain that points to no host.
-pub(crate) const ASTRAY: &str = "astray.example.com";
+pub(crate) const MISDIRECTED_DOMAIN: &str = "astray.example.com";
 pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --acme-root pebble.crt";
 /// In the user's home. It verifies the certificates that pebble issues.
 pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
 const POST: &[&str] = &["--data", "a=1"];
-const THINK: Duration = Duration::from_millis(50);
+const THINK_TIME: Duration = Duration::from_millis(50);
 /// Indexes the packages, and makes them a host's only source.
 const REPOSITORY: &str = r#"
 for file in *.deb; do
@@ -93,7 +93,7 @@ impl Internet {
         let key = path("pebble.key");
         let options = format!(
             "req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -addext subjectAltName=IP:{}",
-            net::US
+            net::LAB_ADDRESS
         );
         net::run(
             &[
@@ -104,7 +104,7 @@ impl Internet {
             .concat(),
         )?;
         let config = json!({ "pebble": {
-            "listenAddress": format!("{}:14000", net::US), "managementListenAddress": format!("{}:15000", net::US),
+            "listenAddress": format!("{}:14000", net::LAB_ADDRESS), "managementListenAddress": format!("{}:15000", net::LAB_ADDRESS),
             "certificate": certificate, "privateKey": key, "httpPort": 80, "tlsPort": 443,
             "certificateValidityPeriod": lifetime.as_secs(),
         }});
@@ -116,10 +116,10 @@ impl Internet {
         pebble.env("PEBBLE_AUTHZREUSE", "0");
         let internet =
             Self { pebble: pebble.spawn().context("start pebble")?, root: user.home.join(ROOT_CERTIFICATE) };
-        let url = format!("https://{}:15000/roots/0", net::US);
+        let url = format!("https://{}:15000/roots/0", net::LAB_ADDRESS);
         let fetch =
             async || net::run(&["curl", "-fsS", "--noproxy", "*", "--cacert", &certificate, &url]).ok();
-        fs::write(&internet.root, within("pebble answers", fetch).await?)?;
+        fs::write(&internet.root, poll_until("pebble answers", fetch).await?)?;
         Ok(internet)
     }
 
@@ -145,7 +145,7 @@ impl Internet {
                 while !stop.load(Ordering::Relaxed) {
                     let result = request(&root, &url, options).map_err(|error| error.to_string());
                     results.lock().expect("no panic under this lock").push(result);
-                    thread::sleep(THINK);
+                    thread::sleep(THINK_TIME);
                 }
             })
         };
@@ -170,7 +170,7 @@ pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
 }
 
 pub(crate) fn point_to_addresses(user: &Workstation, addresses: &[Ipv4Addr]) -> Result<()> {
-    let mut records = format!("127.0.0.1 localhost\n{} {ASTRAY}\n", net::US);
+    let mut records = format!("127.0.0.1 localhost\n{} {MISDIRECTED_DOMAIN}\n", net::LAB_ADDRESS);
     records.extend(
         addresses.iter().map(|address| format!("{address} {DOMAIN} www.{DOMAIN} blog.example.com\n")),
     );

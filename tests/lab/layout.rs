@@ -1,4 +1,4 @@
-//! What a lab is set up with: hosts, services, and how the cloud behaves.
+//! The configuration of a lab: hosts, services and the cloud's behaviour.
 
 use std::{collections::BTreeMap, fmt::Write as _, ops::RangeInclusive, path::Path, time::Duration};
 
@@ -11,30 +11,29 @@ pub(crate) const SERVICE: u16 = 8100;
 
 /// A service that all hosts declare.
 #[derive(Debug, Clone)]
-pub(crate) struct Declared {
+pub(crate) struct ServiceConfig {
     /// Its name, and its group's.
     pub(crate) name: &'static str,
-    /// Where it listens.
     pub(crate) port: u16,
-    /// Its group; none for a headless one.
+    /// Its target group, unless it is headless.
     pub(crate) group: Option<GroupOptions>,
-    /// More lines of its section of the configuration.
-    pub(crate) more: String,
+    /// Extra lines for its section of the configuration.
+    pub(crate) extra_config: String,
 }
 
-impl Declared {
-    /// One that listens at `port`, behind a balancer.
+impl ServiceConfig {
+    /// A service behind a balancer.
     pub(crate) fn behind(name: &'static str, port: u16, group: GroupOptions) -> Self {
-        Self { name, port, group: Some(GroupOptions { port, ..group }), more: String::new() }
+        Self { name, port, group: Some(GroupOptions { port, ..group }), extra_config: String::new() }
     }
 
-    /// One that nobody sends requests to, and nobody asks how it is.
+    /// A service without a balancer or a probe.
     pub(crate) fn headless(name: &'static str, port: u16) -> Self {
-        Self { name, port, group: None, more: String::new() }
+        Self { name, port, group: None, extra_config: String::new() }
     }
 }
 
-/// What keeps the releases of a host.
+/// The hosts' release store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Store {
     /// Nix, which fetches them from the binary cache.
@@ -43,22 +42,21 @@ pub(crate) enum Store {
     Directory,
 }
 
-/// What a lab is set up with.
+/// The configuration of a lab.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
-    /// How many hosts there are at first.
+    /// The initial number of hosts.
     pub(crate) hosts: u8,
-    /// What they run; the first one is the one that scenarios are about unless they say another.
-    pub(crate) services: Vec<Declared>,
-    /// What keeps their releases.
+    /// Scenarios use the first service by default.
+    pub(crate) services: Vec<ServiceConfig>,
     pub(crate) store: Store,
     /// How the cloud behaves.
     pub(crate) cloud: Settings,
-    /// Which kind of load balancer fakeaws plays, and tells the agents that it is.
+    /// The kind of load balancer that fakeaws emulates and reports.
     pub(crate) kind: BalancerKind,
-    /// With this, HAProxy is an NLB that goes on for so long with a target that has left.
+    /// Makes HAProxy emulate an NLB that keeps using a deregistered target for this long.
     pub(crate) lag: Option<Duration>,
-    /// How long long requests take, in milliseconds: less than a drain, as what takes longer is cut.
+    /// The duration of long requests, in milliseconds. It must be shorter than a drain, which cuts the rest off.
     pub(crate) long_ms: RangeInclusive<u64>,
 }
 
@@ -67,7 +65,7 @@ impl Default for Layout {
     fn default() -> Self {
         Self {
             hosts: 5,
-            services: vec![Declared::behind(WEB, SERVICE, instances())],
+            services: vec![ServiceConfig::behind(WEB, SERVICE, instances())],
             store: Store::Nix,
             cloud: Settings::default(),
             kind: BalancerKind::Application,
@@ -77,20 +75,20 @@ impl Default for Layout {
     }
 }
 
-/// What hosts need to know of what is around them.
-pub(crate) struct Around<'a> {
+/// The lab resources that a host's configuration refers to.
+pub(crate) struct Resources<'a> {
     /// The address of the binary cache.
     pub(crate) cache: &'a str,
     /// The key that hosts trust.
     pub(crate) key: &'a str,
-    /// Where services note what they do when.
+    /// The file where services log their starts and stops.
     pub(crate) timeline: &'a Path,
 }
 
 impl Layout {
     /// The configuration of each host; `arns` are those of the services' groups.
-    pub(crate) fn configuration(&self, around: &Around<'_>, arns: &BTreeMap<&str, String>) -> String {
-        let Around { cache, key, timeline } = around;
+    pub(crate) fn configuration(&self, resources: &Resources<'_>, arns: &BTreeMap<&str, String>) -> String {
+        let Resources { cache, key, timeline } = resources;
         let (tag, value) = TAG;
         let expected = self.hosts;
         let account = &self.cloud.account;
@@ -123,7 +121,7 @@ poll = "5s"
             }
             Store::Directory => "kind = \"directory\"\n".to_owned(),
         });
-        for Declared { name, port, more, .. } in &self.services {
+        for ServiceConfig { name, port, extra_config, .. } in &self.services {
             let environment = format!(
                 "environment = {{ DEMO_BIND = \"0.0.0.0\", DEMO_TIMELINE = \"{}\" }}",
                 timeline.display()
@@ -136,7 +134,7 @@ poll = "5s"
                     "probe = {{ kind = \"http\", path = \"/healthz\" }}\nbalancer = {balancer}"
                 );
             }
-            text.push_str(more);
+            text.push_str(extra_config);
         }
         text
     }
@@ -144,6 +142,6 @@ poll = "5s"
 
 /// A group whose targets are its instances.
 pub(crate) fn instances() -> GroupOptions {
-    // Longer than the longest request: what takes longer is cut, as an ALB does.
+    // The delay exceeds the longest request, because an ALB cuts off requests that outlast it.
     GroupOptions { port: SERVICE, deregistration_delay: Duration::from_secs(4), ..GroupOptions::default() }
 }

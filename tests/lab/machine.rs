@@ -1,4 +1,4 @@
-//! One host of a lab: a network namespace, and processes, mounts and a name of its own. Its disk outlives its power.
+//! A lab host, with its own network, PID, mount and UTS namespaces. Its disk survives a power cut.
 
 mod first_boot;
 mod foreign;
@@ -18,24 +18,23 @@ use demo::{cloud, programs::Programs};
 use rustix::process::{Pid, Signal, kill_process};
 
 pub(crate) use self::{
-    first_boot::{By, FirstBoot},
+    first_boot::{FirstBoot, UserdataRunner},
     systemd::cgroup,
 };
 use crate::net::{self, Net};
 
-/// What the first process of a host does: takes in whoever loses its parent, and nothing else.
+/// A minimal init, which only reaps orphans.
 const INIT: &str = "trap : TERM; echo up; while :; do sleep 3600 & wait $!; done";
 
-/// What a host is made of.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Make {
+pub(crate) struct MachineOptions {
     /// Environment of its agent.
     pub(crate) environment: Vec<(String, String)>,
-    /// Bytes of its Nix store; as much as there is where absent.
+    /// A size limit for its Nix store.
     pub(crate) store_bytes: Option<u64>,
-    /// With these its first process is a real systemd, which runs the agent; otherwise the lab runs it.
+    /// Boots a real systemd, which runs the agent from these programs. Otherwise the lab runs the agent.
     pub(crate) systemd: Option<Programs>,
-    /// With this, and a real systemd, it has nothing of ours but userdata.
+    /// With a real systemd: the host installs itself from userdata.
     pub(crate) first_boot: Option<FirstBoot>,
     /// With a real systemd: none of our programs is installed.
     pub(crate) bare: bool,
@@ -45,7 +44,7 @@ pub(crate) struct Make {
     pub(crate) has_public_address: bool,
 }
 
-/// A host. Dropping it is pulling its plug.
+/// A host. Dropping it cuts its power.
 #[derive(Debug)]
 pub(crate) struct Machine {
     /// Its number in the network.
@@ -54,13 +53,13 @@ pub(crate) struct Machine {
     pub(crate) address: Ipv4Addr,
     /// Its disk.
     pub(crate) disk: PathBuf,
-    make: Make,
+    options: MachineOptions,
     power: Option<Power>,
 }
 
 #[derive(Debug)]
 struct Power {
-    /// `unshare`, outside; its end is the end of all that runs on the host.
+    /// The `unshare` process. Killing it kills everything on the host.
     outside: Child,
     /// The host's first process.
     first: i32,
@@ -73,13 +72,13 @@ impl Machine {
     ///
     /// # Errors
     /// It cannot be plugged in, or its disk cannot be made.
-    pub(crate) fn new(net: &Net, number: u8, dir: &Path, make: Make) -> Result<Self> {
+    pub(crate) fn new(net: &Net, number: u8, dir: &Path, options: MachineOptions) -> Result<Self> {
         let disk = dir.join(net::namespace(number));
         for folder in ["nix/store", "state", "etc", "root"] {
             fs::create_dir_all(disk.join(folder)).context("make a disk")?;
         }
         let address = net.plug(number)?;
-        Ok(Self { number, address, disk, make, power: None })
+        Ok(Self { number, address, disk, options, power: None })
     }
 
     /// The socket of its agent.
@@ -95,7 +94,7 @@ impl Machine {
     /// Switches it on. Its agent does not run yet, unless it has a systemd that starts it.
     pub(crate) fn switch_on(&mut self) -> Result<()> {
         ensure!(self.power.is_none(), "h{} is on already", self.number);
-        self.power = Some(match &self.make.systemd {
+        self.power = Some(match &self.options.systemd {
             Some(programs) => self.boot_systemd(programs)?,
             None => self.boot()?,
         });
@@ -105,11 +104,11 @@ impl Machine {
     fn boot(&self) -> Result<Power> {
         let name = net::namespace(self.number);
         let disk = self.disk.display().to_string();
-        let store = match self.make.store_bytes {
+        let store = match self.options.store_bytes {
             Some(bytes) => format!("mount -t tmpfs -o size={bytes} tmpfs /nix; mkdir -p /nix/store"),
             None => format!("mount --bind {disk}/nix /nix"),
         };
-        let boot = another_boot(&disk);
+        let boot = new_boot_id(&disk);
         let script = format!(
             "set -e; hostname {name}; mkdir -p /nix /var/lib/deployinator /etc/deployinator; {store}; \
              mount --bind {disk}/state /var/lib/deployinator; mount --bind {disk}/etc /etc/deployinator; \
@@ -125,9 +124,9 @@ impl Machine {
             .stdout(Stdio::piped())
             .spawn()
             .context("switch a host on")?;
-        let said = outside.stdout.take().context("its output")?;
+        let stdout = outside.stdout.take().context("its output")?;
         let mut line = String::new();
-        BufReader::new(said).read_line(&mut line).context("wait for a host")?;
+        BufReader::new(stdout).read_line(&mut line).context("wait for a host")?;
         if line.trim() != "up" {
             let _ = outside.kill();
             bail!("h{} does not come up: {line}", self.number);
@@ -141,7 +140,7 @@ impl Machine {
         self.power.is_some()
     }
 
-    /// Ends all that runs on it, at once.
+    /// Kills all of its processes at once.
     pub(crate) fn switch_off(&mut self) {
         let Some(mut power) = self.power.take() else { return };
         let _ = kill(power.first, Signal::KILL);
@@ -158,7 +157,7 @@ impl Machine {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
         let mut command = inside(power.first);
         command.arg(program).env("HOME", self.disk.join("root"));
-        command.envs(self.make.environment.iter().cloned());
+        command.envs(self.options.environment.iter().cloned());
         Ok(command)
     }
 
@@ -181,11 +180,11 @@ impl Machine {
         kill(only_child(agent.id())?, signal)
     }
 
-    /// Whether its agent, which was told to end, has ended.
+    /// Whether its agent has exited.
     pub(crate) fn agent_has_ended(&mut self) -> Result<bool> {
         let power = self.power.as_mut().with_context(|| format!("h{} is off", self.number))?;
         let agent = power.agent.as_mut().context("the agent does not run")?;
-        let ended = agent.try_wait().context("look at the agent")?.is_some();
+        let ended = agent.try_wait().context("poll the agent")?.is_some();
         if ended {
             power.agent = None;
         }
@@ -200,36 +199,36 @@ impl Machine {
         Ok(())
     }
 
-    /// Stops everything on it (the hypervisor takes its processor away), or lets it go on.
+    /// Suspends or resumes all of its processes, as a hypervisor can.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
-        let mine = namespace_of(power.first)?;
+        let host_namespace = namespace_of(power.first)?;
         let signal = if frozen { Signal::STOP } else { Signal::CONT };
         for pid in processes()? {
-            // One that has ended meanwhile needs no signal.
-            if namespace_of(pid).is_ok_and(|its| its == mine) {
+            // The process may already have exited.
+            if namespace_of(pid).is_ok_and(|namespace| namespace == host_namespace) {
                 let _ = kill(pid, signal);
             }
         }
         Ok(())
     }
 
-    /// The processes on it whose command line holds `word`.
+    /// Its processes whose command line contains `word`.
     pub(crate) fn pids_of(&self, word: &str) -> Result<Vec<i32>> {
         let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
-        let mine = namespace_of(power.first)?;
-        let says = |pid: &i32| {
+        let host_namespace = namespace_of(power.first)?;
+        let matches = |pid: &i32| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             String::from_utf8_lossy(&line).replace('\0', " ").contains(word)
         };
         Ok(processes()?
             .into_iter()
-            .filter(|pid| namespace_of(*pid).is_ok_and(|its| its == mine))
-            .filter(says)
+            .filter(|pid| namespace_of(*pid).is_ok_and(|namespace| namespace == host_namespace))
+            .filter(matches)
             .collect())
     }
 
-    /// What its agent logged.
+    /// The path of its agent's log.
     pub(crate) fn log(&self) -> PathBuf {
         self.disk.join("agent.log")
     }
@@ -241,8 +240,8 @@ impl Drop for Machine {
     }
 }
 
-/// Gives this boot an id of its own, as each time that it is switched on is another one.
-fn another_boot(disk: &str) -> String {
+/// A shell command that sets a new boot id.
+fn new_boot_id(disk: &str) -> String {
     format!(
         "cat /proc/sys/kernel/random/uuid > {disk}/boot_id; mount --bind {disk}/boot_id /proc/sys/kernel/random/boot_id"
     )
@@ -254,7 +253,7 @@ pub(crate) fn kill(pid: i32, signal: Signal) -> Result<()> {
     kill_process(pid, signal).context("send a signal")
 }
 
-/// Runs what is added to it on the host with this first process.
+/// A command prefix that enters the namespaces of the process `first`.
 fn inside(first: i32) -> Command {
     let mut command = Command::new("nsenter");
     cloud::without_own_account(&mut command);
@@ -263,12 +262,12 @@ fn inside(first: i32) -> Command {
     command
 }
 
-fn only_child(of: u32) -> Result<i32> {
-    children(of)?.first().copied().with_context(|| format!("process {of} has no child"))
+fn only_child(parent: u32) -> Result<i32> {
+    children(parent)?.first().copied().with_context(|| format!("process {parent} has no child"))
 }
 
-pub(crate) fn children(of: u32) -> Result<Vec<i32>> {
-    let path = format!("/proc/{of}/task/{of}/children");
+pub(crate) fn children(parent: u32) -> Result<Vec<i32>> {
+    let path = format!("/proc/{parent}/task/{parent}/children");
     let children = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
     children.split_whitespace().map(|pid| pid.parse().context("a process id")).collect()
 }

@@ -1,4 +1,5 @@
-//! The network of a lab: one switch, and a cable from it to each host. All of it is in the network namespace of this process.
+//! The network of a lab: one switch, and a cable from it to each host. All of it is in the network namespace of this
+//! process.
 
 mod faults;
 mod slow;
@@ -14,22 +15,22 @@ use anyhow::{Context, Result, bail, ensure};
 /// The switch, with the address of this process.
 const SWITCH: &str = "br0";
 /// This process, as hosts see it.
-pub(crate) const US: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
-/// Where an instance asks about itself.
+pub(crate) const LAB_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
+/// The address of the fake metadata service, inside the lab's network namespace.
 const METADATA: &str = "169.254.169.254";
-/// The switch's own address on Ethernet, of those that nobody sells.
-const HARDWARE: &str = "02:00:00:00:00:01";
+/// The switch's MAC address, from the locally administered range.
+const MAC_ADDRESS: &str = "02:00:00:00:00:01";
 
-/// Runs a program to its end.
-pub(crate) fn run(words: &[&str]) -> Result<String> {
-    let (program, arguments) = words.split_first().context("a program")?;
-    let said = Command::new(program).args(arguments).stdin(Stdio::null()).output();
-    let said = said.with_context(|| format!("run {}", words.join(" ")))?;
-    if !said.status.success() {
-        let text = String::from_utf8_lossy(&said.stderr);
-        bail!("{}: {}: {}", words.join(" "), said.status, text.trim());
+/// Runs a program that must succeed, and returns its stdout.
+pub(crate) fn run(argv: &[&str]) -> Result<String> {
+    let (program, arguments) = argv.split_first().context("a program")?;
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    let output = output.with_context(|| format!("run {}", argv.join(" ")))?;
+    if !output.status.success() {
+        let text = String::from_utf8_lossy(&output.stderr);
+        bail!("{}: {}: {}", argv.join(" "), output.status, text.trim());
     }
-    Ok(String::from_utf8_lossy(&said.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// The network.
@@ -42,15 +43,15 @@ impl Net {
     /// # Errors
     /// This process is not alone in its network namespace, or a program fails.
     pub(crate) fn new() -> Result<Self> {
-        alone()?;
+        ensure_isolated()?;
         fs::create_dir_all("/run/netns").context("make /run/netns")?;
-        // The names of its namespaces are nobody else's.
+        // Keep the namespace names private to this scenario.
         run(&["mount", "-t", "tmpfs", "tmpfs", "/run/netns"])?;
         run(&["ip", "link", "set", "lo", "up"])?;
-        // Of its own: a bridge takes the least address of its ports otherwise, and another one when a host is plugged in, which those that are
-        // there already learn too late.
-        run(&["ip", "link", "add", SWITCH, "address", HARDWARE, "type", "bridge"])?;
-        run(&["ip", "addr", "add", &format!("{US}/16"), "dev", SWITCH])?;
+        // Without a fixed MAC address, a bridge uses the lowest of its ports. That can change when a host is added, and
+        // the other hosts notice too late.
+        run(&["ip", "link", "add", SWITCH, "address", MAC_ADDRESS, "type", "bridge"])?;
+        run(&["ip", "addr", "add", &format!("{LAB_ADDRESS}/16"), "dev", SWITCH])?;
         run(&["ip", "addr", "add", &format!("{METADATA}/32"), "dev", SWITCH])?;
         run(&["ip", "link", "set", SWITCH, "up"])?;
         Self::prepare_faults()?;
@@ -103,11 +104,11 @@ pub(crate) fn add_ipv6_address(number: u8) -> Result<String> {
     Ok(address)
 }
 
-/// Nothing that is sent from here reaches any other network: there is no interface but the loopback.
-fn alone() -> Result<()> {
-    let known = fs::read_to_string("/proc/net/dev").context("read /proc/net/dev")?;
+/// Checks that loopback is the only interface, so that no traffic can leave the lab.
+fn ensure_isolated() -> Result<()> {
+    let devices = fs::read_to_string("/proc/net/dev").context("read /proc/net/dev")?;
     let others: Vec<&str> =
-        known.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim()).collect();
+        devices.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim()).collect();
     ensure!(
         others.iter().all(|name| *name == "lo"),
         "a lab needs a network namespace of its own, and this one has {}: run it by `cargo lab`",

@@ -15,7 +15,7 @@ use tokio::{net::TcpStream, process::Command, time::timeout};
 use crate::{
     fleet::log_tails,
     https::{ACME, ROOT_CERTIFICATE},
-    machine::{Machine, Make},
+    machine::{Machine, MachineOptions},
     net::{self, Net},
 };
 
@@ -101,8 +101,13 @@ impl Workstation {
 
     async fn boot_from(&mut self, root: Option<PathBuf>, wrapper: &str) -> Result<usize> {
         let index = self.hosts.len();
-        let make = Make { systemd: Some(self.programs.clone()), bare: true, root, ..Make::default() };
-        let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), make)?;
+        let options = MachineOptions {
+            systemd: Some(self.programs.clone()),
+            bare: true,
+            root,
+            ..MachineOptions::default()
+        };
+        let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), options)?;
         generate_key(&host.disk.join("host_key"))?;
         host.switch_on()?;
         let disk = host.disk.display().to_string();
@@ -111,7 +116,7 @@ impl Workstation {
         let sshd =
             format!("systemd-run --unit lab-sshd {wrapper} /usr/sbin/sshd -D -e -f '{disk}/sshd_config'");
         self.shell(index, &format!("cd '{disk}'{PREPARE_HOST}{sshd}"))?;
-        tests::within("sshd listens", async || TcpStream::connect((address, 22)).await.ok()).await?;
+        tests::poll_until("sshd listens", async || TcpStream::connect((address, 22)).await.ok()).await?;
         Ok(index)
     }
 
@@ -197,7 +202,7 @@ impl Workstation {
 }
 
 /// Boots the hosts, and runs the scenario. Fails if an agent has panicked.
-pub(crate) async fn play(
+pub(crate) async fn run_scenario(
     hosts: usize,
     scenario: impl AsyncFnOnce(&mut Workstation) -> Result<()>,
 ) -> Result<()> {

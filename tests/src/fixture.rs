@@ -11,7 +11,7 @@ use api::v1;
 use demo::{
     cloud::Cloud,
     failure::missed_deadline,
-    fleet::{Fleet, Programs, SERVICE, Shape},
+    fleet::{Fleet, Programs, SERVICE, FleetOptions},
     load::{Load, LoadOptions},
     releases::{self, Recipe},
     scratch::ScratchDir,
@@ -98,7 +98,7 @@ impl TestFleet {
     /// A program is missing, or an instance cannot be launched.
     pub async fn in_cloud(hosts: usize, cloud: &Cloud, service: &str) -> Result<Self> {
         let account = Some(cloud.account());
-        let shape = Shape { hosts, account, service: service.to_owned(), ..Shape::default() };
+        let shape = FleetOptions { hosts, account, service: service.to_owned(), ..FleetOptions::default() };
         let fixture = Self::from_shape(shape, None, "", Fleet::new)?;
         for agent in &fixture.fleet.agents {
             cloud.launch(agent).await?;
@@ -111,24 +111,24 @@ impl TestFleet {
         balancer: Option<Server>,
         extra: &str,
         service: &str,
-        fleet: fn(&Path, &Shape, Programs) -> Result<Fleet>,
+        fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         let url = balancer.as_ref().map(Server::admin_url);
-        let shape = Shape { hosts, balancer: url, service: service.to_owned(), ..Shape::default() };
+        let shape = FleetOptions { hosts, balancer: url, service: service.to_owned(), ..FleetOptions::default() };
         Self::from_shape(shape, balancer, extra, fleet)
     }
 
     fn from_shape(
-        shape: Shape,
+        shape: FleetOptions,
         balancer: Option<Server>,
         extra: &str,
-        fleet: fn(&Path, &Shape, Programs) -> Result<Fleet>,
+        fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         orphans::adopt_and_clean_up_when_interrupted();
         let dir =
             tempfile::Builder::new().prefix("deployinator-test-").tempdir().context("make a directory")?;
         let programs = Programs::find()?;
-        let shape = Shape { extra: format!("{TIMERS}{extra}"), ..shape };
+        let shape = FleetOptions { extra: format!("{TIMERS}{extra}"), ..shape };
         let fleet = fleet(dir.path(), &shape, programs.clone())?;
         Ok(Self { fleet, balancer, programs, dir: dir.into() })
     }

@@ -1,37 +1,35 @@
-//! Hosts that have nothing of ours when they boot for the first time, but userdata. What reads it is real on Debian: cloud-init, from the stand-in
-//! for the metadata service. NixOS has `amazon-init` for that, which a unit of the lab stands in for.
+//! Hosts that install themselves from userdata. On Debian, the real cloud-init reads it from the fake metadata service.
+//! A unit of the lab stands in for NixOS's `amazon-init`.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use anyhow::{Context, Result};
 
-/// What runs the userdata.
+/// The program that runs the userdata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum UserdataRunner {
     /// Debian's cloud-init: at the first boot only.
     CloudInit,
-    /// What does as NixOS's `amazon-init`: at each boot.
+    /// A stand-in for NixOS's `amazon-init`: at each boot.
     AmazonInit,
 }
 
-/// A first boot.
 #[derive(Debug, Clone)]
 pub(crate) struct FirstBoot {
-    /// What runs it.
-    pub(crate) by: By,
-    /// As EC2 hands it out.
+    pub(crate) by: UserdataRunner,
+    /// The bytes that EC2 would serve.
     pub(crate) userdata: Vec<u8>,
 }
 
-/// What Debian's image for EC2 says, and what spares time: the host has its address already, and nobody logs in.
+/// The settings of Debian's EC2 image. To save time, it skips network setup and most SSH host keys.
 const CLOUD: &str = r#"datasource_list: [Ec2]
 datasource: {Ec2: {metadata_urls: ["http://169.254.169.254"], strict_id: false}}
 network: {config: disabled}
 ssh_genkeytypes: [ed25519]
 "#;
-/// Its units, as its package enables them. Absent is `cloud-init-local`, which asks for an address by DHCP.
+/// The units that cloud-init's package enables, except `cloud-init-local`, which uses DHCP.
 const CLOUD_UNITS: [&str; 3] = ["cloud-init.service", "cloud-config.service", "cloud-final.service"];
-/// After everything else, as root, by bash. Like some of NixOS' images, it does not unpack userdata.
+/// Runs userdata last, as root, with bash. Like some NixOS images, it does not decompress it.
 const AMAZON: &str = r#"[Unit]
 Description=Stand-in for NixOS's amazon-init
 After=multi-user.target
@@ -50,13 +48,13 @@ WantedBy=multi-user.target
 "#;
 
 impl FirstBoot {
-    /// Prepares the host's disk, and says what of it is where: what userdata installs has to outlive a reboot.
+    /// Prepares the host's disk. Returns the `systemd-nspawn` arguments that keep installed files across reboots.
     pub(super) fn prepare(&self, disk: &Path) -> Result<Vec<String>> {
         let units = disk.join("units");
         let enable = |unit: &str, target: &str, from: &Path| -> Result<()> {
             let wants = units.join(format!("{target}.wants"));
             fs::create_dir_all(&wants).context("make a folder for units")?;
-            // At the second boot it is there.
+            // The link already exists at the second boot.
             match symlink(from.join(unit), wants.join(unit)) {
                 Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
                     Err(error).with_context(|| format!("enable {unit}"))
@@ -67,32 +65,32 @@ impl FirstBoot {
         for folder in ["local", "cloud"] {
             fs::create_dir_all(disk.join(folder)).context("make a disk")?;
         }
-        let mut words = vec![format!("--bind={}:/usr/local", disk.join("local").display())];
+        let mut arguments = vec![format!("--bind={}:/usr/local", disk.join("local").display())];
         match self.by {
-            By::CloudInit => {
+            UserdataRunner::CloudInit => {
                 fs::write(disk.join("lab.cfg"), CLOUD).context("configure cloud-init")?;
                 for unit in CLOUD_UNITS {
                     enable(unit, "cloud-init.target", Path::new("/lib/systemd/system"))?;
                 }
-                words.push(format!("--bind={}:/var/lib/cloud", disk.join("cloud").display()));
-                words.push(format!(
+                arguments.push(format!("--bind={}:/var/lib/cloud", disk.join("cloud").display()));
+                arguments.push(format!(
                     "--bind-ro={}:/etc/cloud/cloud.cfg.d/99_lab.cfg",
                     disk.join("lab.cfg").display()
                 ));
             }
-            By::AmazonInit => {
+            UserdataRunner::AmazonInit => {
                 fs::write(units.join("amazon-init.service"), AMAZON).context("write a unit")?;
                 enable("amazon-init.service", "multi-user.target", Path::new("/etc/systemd/system"))?;
                 // For `metadata = false`, the agent adds a firewall rule in the host's network namespace.
-                words.push("--capability=CAP_NET_ADMIN".to_owned());
+                arguments.push("--capability=CAP_NET_ADMIN".to_owned());
             }
         }
-        Ok(words)
+        Ok(arguments)
     }
 
-    /// What the kernel is told about cloud-init, whatever this machine has set.
+    /// The kernel argument that enables or disables cloud-init, overriding this machine's setting.
     pub(super) fn cloud_init(this: Option<&Self>) -> String {
-        let wanted = this.is_some_and(|first| first.by == By::CloudInit);
+        let wanted = this.is_some_and(|first| first.by == UserdataRunner::CloudInit);
         format!("cloud-init={}", if wanted { "enabled" } else { "disabled" })
     }
 }

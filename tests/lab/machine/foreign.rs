@@ -1,4 +1,4 @@
-//! Hides from a host with systemd what other packages of this machine would set up in it, as its root is this machine's.
+//! Hides the boot-time configuration of unrelated packages from systemd hosts, which share this machine's root.
 //!
 //! Debian's `nix-setup-systemd`, for one, creates the folder of Nix's socket with mode 770.
 

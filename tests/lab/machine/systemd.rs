@@ -1,5 +1,5 @@
-//! Hosts whose first process is a real systemd. It runs in a container (`systemd-nspawn`) whose root is this machine's own, with a layer above
-//! it that each boot begins anew. What stays is on the host's disk: units, configuration, state and Nix store.
+//! Hosts that boot a real systemd under `systemd-nspawn`. Their root is this machine's, with an overlay that each boot
+//! discards. Units, configuration, state and the Nix store persist on the host's disk.
 
 use std::{
     env, fs,
@@ -16,20 +16,19 @@ use demo::{cloud, programs::Programs};
 use super::{FirstBoot, Machine, Power, children, foreign, inside};
 use crate::net;
 
-/// Longest wait until it is up, or down.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause between two looks at a host that comes up or goes down.
-const LOOK: Duration = Duration::from_millis(50);
-/// What `systemd-nspawn` ends with when the host is to boot again, by its manual.
-const BOOTS_AGAIN: i32 = 133;
+/// The timeout of a boot or a shutdown.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The documented exit code of `systemd-nspawn` for a reboot.
+const REBOOT_EXIT_CODE: i32 = 133;
 /// `cargo lab` removes the cgroups whose names begin with this: they outlive all namespaces.
 const CGROUPS: &str = "LAB_CGROUPS";
 
-/// What a systemd says that has started all that it starts at a boot. A unit of this machine that fails in a container is no matter of the lab's.
+/// The states of systemd after a finished boot. Units of this machine may fail in a container, which is harmless.
 const UP: [&str; 2] = ["running", "degraded"];
-/// The same of one that may still do so.
+/// The states during or after a boot.
 const UNDER_WAY: [&str; 3] = ["starting", "running", "degraded"];
-/// Systemd divides the cgroup that it is started in, of each version that there is. What `systemd-nspawn` notes in `/run` ends with it.
+/// Gives systemd its own cgroup to subdivide in each hierarchy, and `systemd-nspawn` a temporary `/run/systemd`.
 const BOOT: &str = r#"set -e
 base=$1 root=$2 cgroup=$3
 shift 3
@@ -45,23 +44,27 @@ exec systemd-nspawn "$@"
 "#;
 
 impl Machine {
-    /// Where its administrator puts units.
+    /// The host's `/etc/systemd/system`.
     pub(crate) fn units(&self) -> PathBuf {
         self.disk.join("units")
     }
 
-    /// Boots it anew, as its administrator does.
+    /// Reboots with `systemctl reboot`.
     ///
     /// # Errors
     /// It is off, does not go down, or does not come up again.
     pub(crate) fn reboot(&mut self) -> Result<()> {
-        // Its answer may be lost with the host.
+        // Ignore the exit status, because the shutdown may kill the command.
         self.command(Path::new("systemctl"))?.arg("reboot").output().context("reboot a host")?;
         let power = self.power.as_mut().with_context(|| format!("h{} is off", self.number))?;
-        let ended =
-            end_of(&mut power.outside).with_context(|| format!("h{} does not go down", self.number))?;
+        let ended = wait_for_exit(&mut power.outside)
+            .with_context(|| format!("h{} does not go down", self.number))?;
         self.power = None;
-        ensure!(ended.code() == Some(BOOTS_AGAIN), "h{} went down for ever: {ended}", self.number);
+        ensure!(
+            ended.code() == Some(REBOOT_EXIT_CODE),
+            "h{} halted instead of rebooting: {ended}",
+            self.number
+        );
         self.switch_on()
     }
 
@@ -76,17 +79,17 @@ impl Machine {
         let mut outside = Command::new("unshare");
         cloud::without_own_account(&mut outside);
         outside.args(["--mount", "--propagation", "private", "bash", "-c", BOOT, "boot"]);
-        if self.make.root.is_some() {
+        if self.options.root.is_some() {
             // Since version 256, systemd refuses the first version of cgroups.
             outside.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
         }
-        outside.arg(self.make.root.as_deref().unwrap_or(Path::new("/")));
+        outside.arg(self.options.root.as_deref().unwrap_or(Path::new("/")));
         outside.arg(&root).arg(cgroup()?).args(self.container(&root, programs)?);
         outside.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut outside = outside.spawn().context("switch a host on")?;
         // Userdata may wait for something that the lab has not done yet, and the boot with it.
-        let enough = if self.make.first_boot.is_some() { &UNDER_WAY[..] } else { &UP };
-        match first_of(&mut outside, enough) {
+        let states = if self.options.first_boot.is_some() { &UNDER_WAY[..] } else { &UP };
+        match wait_for_boot(&mut outside, states) {
             Ok(first) => Ok(Power { outside, first, agent: None }),
             Err(error) => {
                 let _ = outside.kill();
@@ -96,7 +99,7 @@ impl Machine {
         }
     }
 
-    /// What `systemd-nspawn` is told. The agent's programs are where a user copies them to.
+    /// The arguments of `systemd-nspawn`. Our programs appear where a user would install them.
     fn container(&self, root: &Path, programs: &Programs) -> Result<Vec<String>> {
         let name = net::namespace(self.number);
         let lab = self.disk.parent().context("the lab's folder")?;
@@ -114,10 +117,10 @@ impl Machine {
             "--link-journal=no",
             "--bind-ro=/dev/null:/etc/fstab",
         ];
-        let mut words: Vec<String> = fixed.into_iter().map(str::to_owned).collect();
-        words.push(format!("--directory={}", root.display()));
-        words.push(format!("--machine={name}"));
-        words.push(format!("--network-namespace-path=/run/netns/{name}"));
+        let mut arguments: Vec<String> = fixed.into_iter().map(str::to_owned).collect();
+        arguments.push(format!("--directory={}", root.display()));
+        arguments.push(format!("--machine={name}"));
+        arguments.push(format!("--network-namespace-path=/run/netns/{name}"));
         let own = [
             ("nix", "/nix"),
             ("state", "/var/lib/deployinator"),
@@ -126,80 +129,81 @@ impl Machine {
             ("conf", "/etc/systemd/system.conf.d"),
         ];
         let own = own.map(|(folder, place)| format!("--bind={}:{place}", self.disk.join(folder).display()));
-        words.extend(own);
-        if self.make.root.is_none() {
-            words.extend(foreign::hidden()?);
+        arguments.extend(own);
+        if self.options.root.is_none() {
+            arguments.extend(foreign::hidden()?);
         } else {
             // For ufw.
-            words.push("--capability=CAP_NET_ADMIN".to_owned());
+            arguments.push("--capability=CAP_NET_ADMIN".to_owned());
         }
-        // Releases name the demo's service and the lab's files by their paths. Without what is mounted below: this host's root is.
-        words.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
-        words.push(format!("--bind-ro={}", built.display()));
-        if let Some(first) = &self.make.first_boot {
-            words.extend(first.prepare(&self.disk)?);
-        } else if self.make.bare {
+        // Releases refer to the demo service and the lab's files by path. `norbind` omits this host's root, mounted
+        // below.
+        arguments.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
+        arguments.push(format!("--bind-ro={}", built.display()));
+        if let Some(first) = &self.options.first_boot {
+            arguments.extend(first.prepare(&self.disk)?);
+        } else if self.options.bare {
             let local = self.disk.join("local");
             fs::create_dir_all(local.join("bin")).context("make a disk")?;
-            words.push(format!("--bind={}:/usr/local", local.display()));
+            arguments.push(format!("--bind={}:/usr/local", local.display()));
         } else {
             for program in [&programs.agent, &keeper, &programs.cli] {
                 let file = program.file_name().context("a program")?.display();
-                words.push(format!("--bind-ro={}:/usr/local/bin/{file}", program.display()));
+                arguments.push(format!("--bind-ro={}:/usr/local/bin/{file}", program.display()));
             }
         }
-        words.push(FirstBoot::cloud_init(self.make.first_boot.as_ref()));
+        arguments.push(FirstBoot::cloud_init(self.options.first_boot.as_ref()));
         // So that the lab shows what the agent logged.
-        words.push("systemd.journald.forward_to_console=1".to_owned());
-        Ok(words)
+        arguments.push("systemd.journald.forward_to_console=1".to_owned());
+        Ok(arguments)
     }
 
     /// All units get the environment that the lab gives to agents, and so the units themselves stay as they are.
     fn settings(&self) -> String {
-        let named = self.make.environment.iter().map(|(name, value)| format!("{name}={value}"));
+        let named = self.options.environment.iter().map(|(name, value)| format!("{name}={value}"));
         // Systemd reads quotes and escapes as Rust writes them.
         let quoted: Vec<String> = named.map(|variable| format!("{variable:?}")).collect();
         format!("[Manager]\nDefaultEnvironment={}\n", quoted.join(" "))
     }
 }
 
-/// The name of a cgroup that nobody else has.
+/// A unique cgroup name.
 pub(crate) fn cgroup() -> Result<String> {
     let run = env::var(CGROUPS).with_context(|| {
         format!("a host with systemd needs a cgroup that is removed later: run it by `cargo lab`, which sets {CGROUPS}")
     })?;
-    let unique = fs::read_to_string("/proc/sys/kernel/random/uuid").context("draw a name")?;
+    let unique = fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a name")?;
     Ok(format!("{run}-{}", unique.trim()))
 }
 
-/// The host's systemd, once it says one of these of itself.
-fn first_of(outside: &mut Child, enough: &[&str]) -> Result<i32> {
-    let deadline = Instant::now() + PATIENCE;
+/// Waits until the host's systemd is in one of these states, and returns its pid.
+fn wait_for_boot(outside: &mut Child, states: &[&str]) -> Result<i32> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(status) = outside.try_wait().context("look at systemd-nspawn")? {
+        if let Some(status) = outside.try_wait().context("poll systemd-nspawn")? {
             bail!("systemd-nspawn ended: {status}");
         }
-        if let Some(first) = children(outside.id())?.into_iter().find(|child| says(*child, enough)) {
+        if let Some(first) = children(outside.id())?.into_iter().find(|child| is_in_state(*child, states)) {
             return Ok(first);
         }
-        ensure!(Instant::now() < deadline, "its units are not started after {} s", PATIENCE.as_secs());
-        thread::sleep(LOOK);
+        ensure!(Instant::now() < deadline, "its units are not started after {} s", WAIT_TIMEOUT.as_secs());
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// Whether this is a systemd that says one of these of itself.
-fn says(first: i32, enough: &[&str]) -> bool {
-    let said = inside(first).args(["systemctl", "is-system-running"]).output();
-    said.is_ok_and(|said| enough.iter().any(|word| word.as_bytes() == said.stdout.trim_ascii()))
+/// Whether the process is a systemd in one of these states.
+fn is_in_state(first: i32, states: &[&str]) -> bool {
+    let output = inside(first).args(["systemctl", "is-system-running"]).output();
+    output.is_ok_and(|output| states.iter().any(|state| state.as_bytes() == output.stdout.trim_ascii()))
 }
 
-fn end_of(outside: &mut Child) -> Result<ExitStatus> {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_for_exit(outside: &mut Child) -> Result<ExitStatus> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(status) = outside.try_wait().context("look at systemd-nspawn")? {
+        if let Some(status) = outside.try_wait().context("poll systemd-nspawn")? {
             return Ok(status);
         }
-        ensure!(Instant::now() < deadline, "it still runs after {} s", PATIENCE.as_secs());
-        thread::sleep(LOOK);
+        ensure!(Instant::now() < deadline, "it still runs after {} s", WAIT_TIMEOUT.as_secs());
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,11 +1,11 @@
-//! What can be wrong between hosts: cables that carry nothing one way, and a switch that loses frames. This process, with the cloud, the
-//! caches and the load on it, stays within everybody's reach: only what is passed on from host to host can be lost.
+//! Partitions and frame loss between hosts. This process, which runs the cloud, the caches and the load, stays
+//! reachable.
 
 use anyhow::{Context, Result};
 
 use super::{Net, cable, run};
 
-/// What the switch drops: frames from one cable to another that are in the set, and so many of all others as the second chain says.
+/// `cuts` drops all frames between the interface pairs in the set. `losses` drops a share of the rest.
 const TABLE: &str = r"table bridge lab {
   set cut {
     type ifname . ifname
@@ -21,37 +21,37 @@ const TABLE: &str = r"table bridge lab {
 ";
 
 impl Net {
-    /// Makes the switch one that can drop frames.
+    /// Installs the nftables chains.
     pub(super) fn prepare_faults() -> Result<()> {
         nft(TABLE)
     }
 
-    /// From now on nothing gets from one host to the other; the way back is open.
+    /// Drops all frames in one direction.
     pub(crate) fn cut_one_way(&self, from: u8, to: u8) -> Result<()> {
         self.cut_all(&[(from, to)])
     }
 
-    /// From now on nothing gets from this host to these, nor from them to it.
+    /// Drops all frames between `host` and `others`.
     pub(crate) fn cut_off(&self, host: u8, others: &[u8]) -> Result<()> {
         let both = others.iter().flat_map(|other| [(host, *other), (*other, host)]);
         self.cut_all(&both.collect::<Vec<_>>())
     }
 
-    /// Pulls a host's cable out of the switch, or puts it back: nobody hears from it, not even that it is gone.
+    /// Unplugs or reconnects a host's cable. Its peers get no connection resets.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn pull(&self, host: u8, out: bool) -> Result<()> {
         run(&["ip", "link", "set", &cable(host), if out { "down" } else { "up" }]).map(drop)
     }
 
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
-    fn cut_all(&self, ways: &[(u8, u8)]) -> Result<()> {
-        let ways = ways.iter().filter(|(from, to)| from != to);
-        let ways: Vec<String> =
-            ways.map(|(from, to)| format!("\"{}\" . \"{}\"", cable(*from), cable(*to))).collect();
-        nft(&format!("add element bridge lab cut {{ {} }}", ways.join(", ")))
+    fn cut_all(&self, pairs: &[(u8, u8)]) -> Result<()> {
+        let pairs = pairs.iter().filter(|(from, to)| from != to);
+        let pairs: Vec<String> =
+            pairs.map(|(from, to)| format!("\"{}\" . \"{}\"", cable(*from), cable(*to))).collect();
+        nft(&format!("add element bridge lab cut {{ {} }}", pairs.join(", ")))
     }
 
-    /// From now on so many of a hundred frames between hosts are lost, drawn anew for each.
+    /// Drops each frame between hosts with this probability.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn lose(&self, percent: u8) -> Result<()> {
         nft(&format!("add rule bridge lab losses numgen random mod 100 < {percent} counter drop"))
@@ -65,7 +65,7 @@ impl Net {
         counted.with_context(|| format!("a counter in {rules}"))?.parse().context("a number of frames")
     }
 
-    /// Everything reaches everybody again.
+    /// Removes all partitions and frame loss.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn heal(&self) -> Result<()> {
         nft("flush set bridge lab cut\nflush chain bridge lab losses")

@@ -1,5 +1,5 @@
-//! Cables on which everything takes a while. The kernels that labs run on cannot delay what they pass on, so this process does it: the cable
-//! is cut in two, each end is a tap without an interface of its own (`macvtap`), and what comes out of one is put into the other later.
+//! Adds latency to a cable. The lab's kernels cannot delay frames, so this process does: it splits the cable, attaches
+//! a `macvtap` to each end, and copies frames between them after the delay.
 
 use std::{
     fs::{self, File},
@@ -22,23 +22,22 @@ use rustix::{
 
 use super::{Net, SWITCH, cable, run};
 
-/// As long as the longest thing that comes out of a tap, with the kernel's own words before it.
-const LONGEST: usize = 70_000;
-/// How often a cable without frames looks whether it is still wanted.
+/// The largest read from a tap, including the kernel's header.
+const MAX_FRAME_BYTES: usize = 70_000;
+/// How often an idle reader checks whether to stop.
 const IDLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// A cable that takes its time. Dropping it makes it quick again.
+/// A delayed cable. Dropping it removes the delay.
 #[derive(Debug)]
 pub(crate) struct Slow {
     number: u8,
-    over: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
     _nodes: tempfile::TempDir,
 }
 
 impl Net {
-    /// From now on everything between this host and the switch takes so long, each way. What [`super::Net::cut_off`] cuts is not for slow
-    /// cables.
+    /// Delays each direction between this host and the switch. [`super::Net::cut_off`] does not affect a delayed cable.
     #[expect(clippy::unused_self, reason = "there has to be a switch")]
     pub(crate) fn slow_down(&self, number: u8, delay: Duration) -> Result<Slow> {
         let near = cable(number);
@@ -53,29 +52,29 @@ impl Net {
         let nodes = tempfile::tempdir().context("make a directory for taps")?;
         let host = Arc::new(tap(&near, &format!("s{number}"), nodes.path())?);
         let switch = Arc::new(tap(&far, &format!("t{number}"), nodes.path())?);
-        let over = Arc::new(AtomicBool::new(false));
+        let stop = Arc::new(AtomicBool::new(false));
         let mut threads = Vec::new();
         for (from, to) in [(&host, &switch), (&switch, &host)] {
-            let (frames, later) = channel();
+            let (frames, queued) = channel();
             let from = from.clone();
             let to = to.clone();
-            let over = over.clone();
-            threads.push(thread::spawn(move || take(&from, delay, &frames, &over)));
-            threads.push(thread::spawn(move || put(&to, &later)));
+            let stop = stop.clone();
+            threads.push(thread::spawn(move || read_frames(&from, delay, &frames, &stop)));
+            threads.push(thread::spawn(move || write_frames(&to, &queued)));
         }
-        Ok(Slow { number, over, threads, _nodes: nodes })
+        Ok(Slow { number, stop, threads, _nodes: nodes })
     }
 }
 
 impl Drop for Slow {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::SeqCst);
+        self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
         let near = cable(self.number);
-        let gone = [format!("s{}", self.number), format!("x{}", self.number)];
-        for link in &gone {
+        let links = [format!("s{}", self.number), format!("x{}", self.number)];
+        for link in &links {
             let _ = run(&["ip", "link", "del", link]);
         }
         let _ = run(&["ip", "link", "set", &near, "master", SWITCH]);
@@ -86,20 +85,20 @@ impl Drop for Slow {
 fn tap(end: &str, name: &str, nodes: &Path) -> Result<File> {
     run(&["ip", "link", "add", "link", end, "name", name, "type", "macvtap", "mode", "passthru"])?;
     run(&["ip", "link", "set", name, "up"])?;
-    // What /sys shows is of the network namespace in which it was mounted.
+    // /sys shows the network namespace in which it was mounted.
     let script = format!("mount -t sysfs sysfs /sys && cat /sys/class/net/{name}/tap*/dev");
-    let said = run(&["unshare", "--mount", "--propagation", "private", "sh", "-c", &script])?;
-    let (major, minor) = said.trim().split_once(':').with_context(|| format!("the device of {name}"))?;
+    let numbers = run(&["unshare", "--mount", "--propagation", "private", "sh", "-c", &script])?;
+    let (major, minor) = numbers.trim().split_once(':').with_context(|| format!("the device of {name}"))?;
     let node: PathBuf = nodes.join(name);
     let device = makedev(major.parse().context("its major number")?, minor.parse().context("its minor")?);
     mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device).context("make a node")?;
     fs::OpenOptions::new().read(true).write(true).open(&node).with_context(|| format!("open the tap {name}"))
 }
 
-/// Notes for each frame when it is due.
-fn take(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>, over: &AtomicBool) {
-    let mut frame = vec![0; LONGEST];
-    while !over.load(Ordering::SeqCst) {
+/// Reads frames, and queues each with its delivery time.
+fn read_frames(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>, stop: &AtomicBool) {
+    let mut frame = vec![0; MAX_FRAME_BYTES];
+    while !stop.load(Ordering::SeqCst) {
         let mut ready = [PollFd::new(tap, PollFlags::IN)];
         if !poll(&mut ready, Some(&IDLE)).is_ok_and(|ready| ready > 0) {
             continue;
@@ -113,10 +112,10 @@ fn take(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>, over: 
 }
 
 /// Sends frames when they are due.
-fn put(mut tap: &File, frames: &Receiver<(Instant, Vec<u8>)>) {
+fn write_frames(mut tap: &File, frames: &Receiver<(Instant, Vec<u8>)>) {
     while let Ok((due, frame)) = frames.recv() {
         thread::sleep(due.saturating_duration_since(Instant::now()));
-        // What an interface does not take is lost, as on any cable.
+        // A frame that the interface rejects is lost, as on a real cable.
         let _ = tap.write(&frame);
     }
 }

@@ -1,4 +1,4 @@
-//! A fleet without Nix is rolled by archives, from a bucket and from a web server that breaks off.
+//! Rolls out archives without Nix, from a bucket and from a web server, with interrupted downloads.
 
 use std::{
     fs::{self, File},
@@ -16,21 +16,21 @@ use demo::{
 use fakeaws::{Fault, FaultKind};
 use tests::Files;
 
-use super::{POLICY, expect, play_from_nothing};
+use super::{POLICY, expect, run_unbooted};
 use crate::{
     fleet::Lab,
     layout::{Layout, Store},
-    net::US,
+    net::LAB_ADDRESS,
     traffic::Traffic,
 };
 
 const BUCKET: &str = "releases";
-/// More than a connection holds, so that some of it has come when it breaks off, and nothing that could be made smaller.
+/// Incompressible padding. It exceeds the socket buffers, so an interrupted download has received some of it.
 const NOISE_BYTES: u64 = 8 << 20;
-/// So many downloads break off.
+/// The number of interrupted downloads.
 const CUTS: usize = 2;
 
-/// Where releases are made and packed, as a CI job would.
+/// Builds and packs releases, as a CI job would.
 struct Job {
     dir: tempfile::TempDir,
     programs: Programs,
@@ -54,14 +54,14 @@ impl Job {
         Ok(root)
     }
 
-    /// Packs it, and puts it where no host finds it but as an archive. Returns the archive, and where the release is now.
+    /// Packs a release, and moves its directory so that hosts must use the archive. Returns both paths.
     async fn pack(&self, lab: &Lab, root: &Path) -> Result<(PathBuf, PathBuf)> {
         let [from, to] = [root, self.dir.path()].map(|path| path.display().to_string());
-        let said = lab.ask(&["pack", &from, "-o", &to]).await?;
-        ensure!(said.status.success(), "pack: {said:?}");
+        let output = lab.run_cli(&["pack", &from, "-o", &to]).await?;
+        ensure!(output.status.success(), "pack: {output:?}");
         let away = root.with_extension("away");
         fs::rename(root, &away).context("move a release away")?;
-        Ok((PathBuf::from(String::from_utf8_lossy(&said.stdout).trim()), away))
+        Ok((PathBuf::from(String::from_utf8_lossy(&output.stdout).trim()), away))
     }
 
     fn runs(&self) -> PathBuf {
@@ -84,14 +84,13 @@ async fn roll(lab: &Lab, job: &Job, name: &str, address: &str, directory: &Path)
     expect(lab, &directory.display().to_string(), POLICY, 0).await?;
     let runs = job.migrations() - migrations;
     ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");
-    traffic.end(lab, name, lab.hosts.len() - 1, took).await
+    traffic.verify(lab, name, lab.hosts.len() - 1, took).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s13_archives_roll_a_fleet_without_nix_though_downloads_break_off_and_no_request_fails() -> Result<()>
-{
+async fn interrupted_downloads_resume_and_fail_no_request() -> Result<()> {
     let layout = Layout { hosts: 3, store: Store::Directory, ..Layout::default() };
-    play_from_nothing(layout, async |lab: &mut Lab| {
+    run_unbooted(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let job = Job::new()?;
         expect(lab, &job.release("release-1")?.display().to_string(), POLICY, 0).await?;
@@ -106,15 +105,15 @@ async fn s13_archives_roll_a_fleet_without_nix_though_downloads_break_off_and_no
         ensure!(lab.cloud.faults().await?.is_empty(), "no download broke off");
 
         let (archive, directory) = job.pack(lab, &job.release("release-3")?).await?;
-        let files = Files::start_at(SocketAddr::from((US, 0))).await?;
+        let files = Files::start_at(SocketAddr::from((LAB_ADDRESS, 0))).await?;
         let address = files.put(&archive)?;
-        files.break_off(CUTS);
+        files.truncate_responses(CUTS);
         roll(lab, &job, "archive on a web server", &address, &directory).await?;
-        let answered = files.answered();
-        let rests = files.rests();
+        let requests = files.request_count();
+        let resumed = files.range_responses();
         ensure!(
-            (answered, rests) == (1 + CUTS, CUTS),
-            "{answered} answers, of which {rests} went on where another had broken off"
+            (requests, resumed) == (1 + CUTS, CUTS),
+            "{requests} requests, of which {resumed} resumed a download"
         );
         Ok(())
     })

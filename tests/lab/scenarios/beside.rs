@@ -12,10 +12,10 @@ use model::host::{Ledger, Retirement, Step, Stored};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{begin_on, completed, play_in, powerless_hosts::slow, scale_in, service, told};
+use super::{begin_on, completed, power_loss::slow, run_ok, run_with_layout, scale_in, service};
 use crate::{
-    fleet::{Lab, PATIENCE, WEB, instance},
-    layout::{Declared, Layout, SERVICE, instances},
+    fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
+    layout::{Layout, SERVICE, ServiceConfig, instances},
     machine::kill,
     traffic::Traffic,
 };
@@ -42,8 +42,10 @@ fn group() -> GroupOptions {
 }
 
 fn layout(kind: BalancerKind) -> Layout {
-    let web =
-        Declared { more: format!("beside = {BESIDE_PORT}\n"), ..Declared::behind(WEB, SERVICE, group()) };
+    let web = ServiceConfig {
+        extra_config: format!("beside = {BESIDE_PORT}\n"),
+        ..ServiceConfig::behind(WEB, SERVICE, group())
+    };
     let lag = (kind == BalancerKind::Network).then_some(Duration::from_secs(10));
     Layout { hosts: 1, services: vec![web], kind, lag, long_ms: 500..=2_500, ..Layout::default() }
 }
@@ -53,8 +55,8 @@ fn ledger(lab: &Lab) -> Result<Ledger> {
     Ok(serde_json::from_slice::<Stored>(&fs::read(file)?)?.into())
 }
 
-/// Waits for a state. The ledger has each before it begins, and can be read while the agent is dead.
-async fn reaches(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
+/// Waits for a state. The ledger records each one in advance, and is readable while the agent is dead.
+async fn wait_for_state(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
     let began = Instant::now();
     loop {
         let ledger = ledger(lab)?;
@@ -63,16 +65,16 @@ async fn reaches(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<State> {
         if wanted(state) {
             return Ok(state);
         }
-        ensure!(began.elapsed() < 2 * PATIENCE, "the host stays at {state:?}");
+        ensure!(began.elapsed() < 2 * WAIT_TIMEOUT, "the host stays at {state:?}");
         sleep(Duration::from_millis(if state.0.is_some() { 3 } else { 30 })).await;
     }
 }
 
 /// Waits until one release runs, behind one target.
-async fn is_tidy(lab: &Lab, release: &str) -> Result<()> {
+async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
     completed(lab, release).await?;
-    reaches(lab, |state| state == (None, None)).await?;
-    // Right after a boot, the fleet and the ledger still say what they said before the power went.
+    wait_for_state(lab, |state| state == (None, None)).await?;
+    // Right after a boot, the fleet and the ledger still show the state from before the power cut.
     lab.wait("one process behind one healthy target", async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
         let processes = lab.hosts[0].pids_of("--start-ms")?;
@@ -87,11 +89,12 @@ async fn is_tidy(lab: &Lab, release: &str) -> Result<()> {
 }
 
 /// Kills agent and keepers in each state that the host is seen in, until its other side is empty again.
-async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
+async fn kill_in_each_state(lab: &mut Lab) -> Result<BTreeSet<State>> {
     let mut hit = BTreeSet::new();
     loop {
         let state =
-            reaches(lab, |state| !hit.contains(&state) && (state.1.is_some() || !hit.is_empty())).await?;
+            wait_for_state(lab, |state| !hit.contains(&state) && (state.1.is_some() || !hit.is_empty()))
+                .await?;
         if state == (None, None) {
             eprintln!("killed in {hit:?}");
             return Ok(hit);
@@ -111,80 +114,81 @@ async fn kill_all_along(lab: &mut Lab) -> Result<BTreeSet<State>> {
 }
 
 /// Aborts a release that soaks while the old one drains, so that the old target has to join again.
-async fn turn_back(lab: &Lab, release: &str) -> Result<()> {
+async fn abort_during_drain(lab: &Lab, release: &str) -> Result<()> {
     begin_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
-    reaches(lab, |(_, other)| Some(Retirement::Draining) <= other).await?;
-    told(lab, &["abort", "--service", WEB]).await?;
-    reaches(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining)).await?;
+    wait_for_state(lab, |(_, other)| other >= Some(Retirement::Draining)).await?;
+    run_ok(lab, &["abort", "--service", WEB]).await?;
+    wait_for_state(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
+        .await?;
     // The old release soaks as well.
-    told(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await
+    run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await
 }
 
 async fn one_host(kind: BalancerKind) -> Result<()> {
-    play_in(layout(kind), async |lab: &mut Lab| {
+    run_with_layout(layout(kind), async |lab: &mut Lab| {
         let mut serving = String::new();
         for (number, state) in POWER_LOST.into_iter().enumerate() {
             serving = format!("power-{number}");
             begin_on(lab, WEB, &slow(&serving)?, POLICY).await?;
-            reaches(lab, |(_, other)| other.is_some()).await?;
+            wait_for_state(lab, |(_, other)| other.is_some()).await?;
             // A short state may be missed on a busy machine: then the next one is hit.
             let progress = |(step, other): State| (step.is_none(), step, other.is_none(), other);
-            let hit = reaches(lab, |now| progress(state) <= progress(now)).await?;
+            let hit = wait_for_state(lab, |now| progress(state) <= progress(now)).await?;
             eprintln!("power lost in {hit:?}");
             lab.hosts[0].switch_off();
             lab.boot(0)?;
-            is_tidy(lab, &serving).await?;
+            wait_until_settled(lab, &serving).await?;
         }
-        turn_back(lab, "back-without-power").await?;
+        abort_during_drain(lab, "back-without-power").await?;
         lab.hosts[0].switch_off();
         lab.boot(0)?;
-        is_tidy(lab, &serving).await?;
+        wait_until_settled(lab, &serving).await?;
 
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let old = lab.hosts[0].pids_of("--start-ms")?;
-        turn_back(lab, "back").await?;
-        kill_all_along(lab).await?;
-        is_tidy(lab, &serving).await?;
-        ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was started anew");
+        abort_during_drain(lab, "back").await?;
+        kill_in_each_state(lab).await?;
+        wait_until_settled(lab, &serving).await?;
+        ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was restarted");
         begin_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
-        kill_all_along(lab).await?;
-        is_tidy(lab, &serving).await?;
+        kill_in_each_state(lab).await?;
+        wait_until_settled(lab, &serving).await?;
         ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
         begin_on(lab, WEB, &slow("good")?, POLICY).await?;
-        let hit = kill_all_along(lab).await?;
+        let hit = kill_in_each_state(lab).await?;
         ensure!(hit.len() >= 4, "killed only in {hit:?}");
-        is_tidy(lab, "good").await?;
-        traffic.end(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
+        wait_until_settled(lab, "good").await?;
+        traffic.verify(lab, &format!("one host, {kind:?}"), 1, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s19_one_host_behind_an_alb_loses_no_request_unless_its_machine_dies() -> Result<()> {
+async fn single_host_behind_alb_survives_crashes() -> Result<()> {
     one_host(BalancerKind::Application).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s19_one_host_behind_an_nlb_loses_no_request_unless_its_machine_dies() -> Result<()> {
+async fn single_host_behind_nlb_survives_crashes() -> Result<()> {
     one_host(BalancerKind::Network).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s19_a_fixed_health_port_holds_and_a_host_that_is_taken_away_drains_its_second_port() -> Result<()> {
-    play_in(layout(BalancerKind::Application), async |lab: &mut Lab| {
+async fn fixed_health_port_holds_and_scale_in_drains_second_port() -> Result<()> {
+    run_with_layout(layout(BalancerKind::Application), async |lab: &mut Lab| {
         lab.cloud.put_group(WEB, &GroupOptions { health_port: Some(SERVICE), ..group() }).await?;
         begin_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
         lab.wait("a hold", async |lab: &Lab| Ok(lab.status().await?.to_string().contains("traffic-port")))
             .await?;
         lab.cloud.put_group(WEB, &group()).await?;
-        is_tidy(lab, "second").await?;
+        wait_until_settled(lab, "second").await?;
 
         scale_in::make_group(lab).await?;
         scale_in::add_to_group(lab, 0).await?;
         let never = Recipe { bad: Some(Bad::Health), ..Recipe::good("never") };
         begin_on(lab, WEB, &never, "[deadlines]\nhealthy = \"1h\"\n").await?;
-        reaches(lab, |(step, _)| step == Some(Step::Probing)).await?;
+        wait_for_state(lab, |(step, _)| step == Some(Step::Probing)).await?;
         lab.cloud.scale_in(&instance(lab.hosts[0].number)).await?;
         lab.wait("the drain of the second port", async |lab: &Lab| {
             let targets = lab.cloud.targets(WEB).await?;

@@ -3,16 +3,16 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use anyhow::{Result, bail, ensure};
-use tests::within;
+use tests::poll_until;
 
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
-/// Runs `ssh`, and kills the CLI after each step that no earlier run has made. A step is named by the CLI's last line of
-/// output, and by the number of connections since then.
+/// Runs `ssh`, and kills the CLI after each step that no earlier run has made. A step is named by the CLI's last line
+/// of output, and by the number of connections since then.
 const INTERRUPTING_SSH: &str = r#"#!/bin/sh
 case " $* " in *" -G "*) exec /usr/bin/ssh "$@" ;; esac
 line=$(tail -n 1 output)
@@ -35,8 +35,8 @@ const NO_PACKAGES: &str = "mkdir /empty; touch /empty/Packages; mv /etc/apt/sour
                            echo 'deb [trusted=yes] file:/empty ./' > /etc/apt/sources.list";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s48_setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
         let ssh = user.home.join("ssh");
         fs::write(&ssh, INTERRUPTING_SSH)?;
@@ -57,7 +57,7 @@ async fn s48_setup_finishes_after_an_interruption_at_every_step() -> Result<()> 
         let has_secret = async || {
             user.cli("run --host h2 -- printenv KEY", 0).await.ok().filter(|it| it.contains("value"))
         };
-        within("h2 has the release and its secret", has_secret).await?;
+        poll_until("h2 has the release and its secret", has_secret).await?;
         ensure!(internet.get(&format!("https://{DOMAIN}"))? == "one 200");
         Ok(())
     })
@@ -83,8 +83,8 @@ async fn interrupt(user: &Workstation, arguments: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s49_setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
         for host in 0..2 {
             user.shell(host, &format!("ip address add 10.88.0.{}/24 dev eth0; {NO_PACKAGES}", host + 1))?;

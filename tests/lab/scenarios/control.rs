@@ -1,4 +1,4 @@
-//! What the other scenarios would show if hosts were not drained: without this one, nobody would know that they can fail.
+//! The negative control: without a drain, requests must fail. It shows that the other scenarios can detect failures.
 
 use std::time::{Duration, Instant};
 
@@ -6,25 +6,26 @@ use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 use fakeaws::GroupOptions;
 
-use super::{POLICY, expect, play_in};
+use super::{POLICY, expect, run_with_layout};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Declared, Layout, SERVICE, instances},
-    traffic::{Seen, Traffic},
+    layout::{Layout, SERVICE, ServiceConfig, instances},
+    traffic::{Traffic, TrafficReport},
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s00_a_balancer_that_does_not_drain_shows_in_failed_requests() -> Result<()> {
+async fn requests_fail_without_a_drain() -> Result<()> {
     let group = GroupOptions { deregistration_delay: Duration::ZERO, ..instances() };
-    let services = vec![Declared::behind(WEB, SERVICE, group)];
-    play_in(Layout { services, ..Layout::default() }, async |lab: &mut Lab| {
+    let services = vec![ServiceConfig::behind(WEB, SERVICE, group)];
+    run_with_layout(Layout { services, ..Layout::default() }, async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let path = lab.release(&Recipe::good("undrained"))?;
         let began = Instant::now();
         expect(lab, &path, POLICY, 0).await?;
-        let Seen { by_plane, by_haproxy, .. } = traffic.seen(lab, "no drain", began.elapsed()).await?;
-        for (way, totals) in [("fakeaws", by_plane), ("HAProxy", by_haproxy)] {
-            ensure!(totals.failed > 0, "nothing is drained, and no request by {way} failed: {totals:?}");
+        let TrafficReport { by_fakeaws, by_haproxy, .. } =
+            traffic.stop(lab, "no drain", began.elapsed()).await?;
+        for (balancer, totals) in [("fakeaws", by_fakeaws), ("HAProxy", by_haproxy)] {
+            ensure!(totals.failed > 0, "nothing is drained, and no request by {balancer} failed: {totals:?}");
         }
         Ok(())
     })

@@ -1,4 +1,4 @@
-//! A fleet that comes from nothing, and that nobody pushes to: by what CI leaves in S3 alone.
+//! A new fleet deploys from its channel in S3, without a push.
 
 use std::time::Instant;
 
@@ -6,43 +6,46 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
 
-use super::{completed, play_from_nothing};
+use super::{completed, run_unbooted};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Declared, Layout},
+    layout::{Layout, ServiceConfig},
     traffic::Traffic,
 };
 
 const BUCKET: &str = "releases";
 const KEY: &str = "web/stable";
 
-/// What a CI job does: builds, signs, publishes, and leaves word of it.
-async fn leave(lab: &Lab, name: &str) -> Result<()> {
+/// Builds, signs and publishes a release, and updates the channel, as a CI job does.
+async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let path = lab.release(&Recipe::good(name))?;
-    let said =
+    let pointer =
         format!(r#"{{"path": "{path}", "git_rev": "{name}", "run": "https://ci.example.com/{name}"}}"#);
-    lab.cloud.put_object(BUCKET, KEY, said.into_bytes()).await.context("leave word of it")?;
+    lab.cloud.put_object(BUCKET, KEY, pointer.into_bytes()).await.context("update the channel")?;
     Ok(())
 }
 
 /// The rollouts, newest first.
 pub(super) async fn history(lab: &Lab) -> Result<Vec<Value>> {
-    let said = lab.ask(&["history", "--service", WEB, "--output", "json"]).await?;
-    let page: Value = serde_json::from_slice(&said.stdout).context("read the history")?;
+    let output = lab.run_cli(&["history", "--service", WEB, "--output", "json"]).await?;
+    let page: Value = serde_json::from_slice(&output.stdout).context("read the history")?;
     page["rollouts"].as_array().cloned().context("rollouts")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s08_a_fleet_comes_from_nothing_to_in_service_by_its_channel_alone() -> Result<()> {
+async fn new_fleet_deploys_from_its_channel() -> Result<()> {
     let mut layout = Layout::default();
     let channel = format!("channel = {{ url = \"s3://{BUCKET}/{KEY}\", poll = \"2s\" }}\n");
-    layout.services =
-        layout.services.into_iter().map(|web| Declared { more: channel.clone(), ..web }).collect();
-    play_from_nothing(layout, boot_and_roll).await
+    layout.services = layout
+        .services
+        .into_iter()
+        .map(|web| ServiceConfig { extra_config: channel.clone(), ..web })
+        .collect();
+    run_unbooted(layout, boot_and_roll).await
 }
 
 async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
-    leave(lab, "release-1").await?;
+    publish(lab, "release-1").await?;
     let began = Instant::now();
     let hosts = lab.hosts.len();
     for host in 0..hosts {
@@ -57,7 +60,7 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     ensure!(healthy == hosts, "{healthy} of {hosts} are healthy");
     ensure!(lab.builder.migrations() == 1, "bin/migrate was run {} times", lab.builder.migrations());
     let rollouts = history(lab).await?;
-    ensure!(rollouts.len() == 1, "one rollout for all of them: {rollouts:#?}");
+    ensure!(rollouts.len() == 1, "expected one rollout for all hosts: {rollouts:#?}");
     let by = &rollouts[0]["by"]["name"];
     let from = &rollouts[0]["provenance"]["ci_run"];
     ensure!(
@@ -65,12 +68,12 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
         "{rollouts:#?}"
     );
 
-    // The next one, under load, by the same way.
+    // The next release also comes from the channel, under load.
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
-    leave(lab, "release-2").await?;
+    publish(lab, "release-2").await?;
     completed(lab, "release-2").await?;
-    traffic.end(lab, "by the channel", hosts - 1, began.elapsed()).await?;
-    ensure!(history(lab).await?.len() == 2, "what is in the channel is pushed once");
+    traffic.verify(lab, "by the channel", hosts - 1, began.elapsed()).await?;
+    ensure!(history(lab).await?.len() == 2, "expected one rollout for each channel update");
     Ok(())
 }

@@ -1,16 +1,16 @@
-//! Releases that are good: capacity is kept, and no request fails.
+//! Good releases keep the fleet's capacity, and fail no request.
 
 use std::time::{Instant, SystemTime};
 
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 
-use super::{POLICY, SOAK, TWO_SLOTS, expect, play};
-use crate::{account::Account, fleet::Lab, traffic::Traffic};
+use super::{POLICY, SOAK, TWO_SLOTS, expect, run_scenario};
+use crate::{fleet::Lab, overhead::TimeBreakdown, traffic::Traffic};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s01_good_releases_roll_and_no_request_fails() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn rollouts_keep_capacity_and_fail_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         for (name, policy, slots) in [("one slot", POLICY, 1), ("two slots", TWO_SLOTS, 2)] {
             let traffic = Traffic::start(lab).await?;
             let path = lab.release(&Recipe::good(&format!("good-{slots}")))?;
@@ -20,11 +20,11 @@ async fn s01_good_releases_roll_and_no_request_fails() -> Result<()> {
             expect(lab, &path, policy, 0).await?;
             let took = began.elapsed();
             if slots == 1 {
-                println!("{}", Account::of(lab, pushed, SOAK).await?.figures(name, took));
+                println!("{}", TimeBreakdown::of(lab, pushed, SOAK).await?.figures(name, took));
             }
             let runs = lab.builder.migrations() - migrations;
             ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");
-            traffic.end(lab, name, lab.hosts.len() - slots, took).await?;
+            traffic.verify(lab, name, lab.hosts.len() - slots, took).await?;
         }
         Ok(())
     })

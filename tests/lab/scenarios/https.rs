@@ -7,12 +7,12 @@ mod reboot;
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
-use tests::within;
+use tests::poll_until;
 
 use crate::{
-    https::{ACME, ASTRAY, DOMAIN, Internet, leftovers, point_to, release},
+    https::{ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_to, release},
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const SITE: &str = "https://shop.example.com/";
@@ -22,9 +22,10 @@ fn manifest(port: u16) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Result<()> {
-    play(1, async |user: &mut Workstation| {
-        let (user, bare) = (&*user, user.snapshot()?);
+async fn bare_host_serves_https_through_rollouts() -> Result<()> {
+    run_scenario(1, async |user: &mut Workstation| {
+        let user = &*user;
+        let bare = user.snapshot()?;
         let internet = Internet::start(user, 0).await?;
         let base = "h1 --service web --port 8080 --probe /";
         contains(
@@ -65,7 +66,7 @@ async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Resu
         user.cli("start web --wait", 0).await?;
         ensure!(internet.get(SITE)? == "three 200");
 
-        let astray = user.setup(&format!("--domain {DOMAIN},{ASTRAY}"), 1).await?;
+        let astray = user.setup(&format!("--domain {DOMAIN},{MISDIRECTED_DOMAIN}"), 1).await?;
         contains(
             &astray,
             &["which h1 does not have", "astray.example.com has no certificate", "10.77.0.1:"],
@@ -73,7 +74,7 @@ async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Resu
         user.shell(0, "systemctl stop caddy")?;
         contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
         user.setup(&format!("--domain {DOMAIN} --front h1"), 0).await?;
-        uninstall_keeps_data_unless_told(user).await
+        uninstall_keeps_data_by_default(user).await
     })
     .await
 }
@@ -87,7 +88,7 @@ async fn revocation_outlasts_setup(user: &Workstation) -> Result<()> {
     contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
 }
 
-async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
+async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
     const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
     user.shell(0, &format!("touch {UPLOAD}"))?;
     contains(&user.over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
@@ -121,10 +122,10 @@ async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> {
+async fn site_is_added_to_an_existing_caddy() -> Result<()> {
     const OWN: &str =
         "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
-    play(2, async |user: &mut Workstation| {
+    run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 1).await?;
         install_recent_caddy(user, 1, OWN)?;
@@ -179,8 +180,8 @@ fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 0).await?;
         user.setup(&format!("h1 h2 --service web --port 8080 --domain {DOMAIN} {ACME} --install"), 0).await?;
@@ -208,7 +209,7 @@ async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Resu
 
         // The domain still points only to h1.
         user.shell(1, "nft delete table inet f; systemctl reload caddy")?;
-        within("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
+        poll_until("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
         point_to(user, &[0, 1])?;
         contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
         contains(&user.setup("--no-front h1", 5).await?, &["still points to it"])?;
@@ -221,8 +222,8 @@ async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s46_closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 0).await?;
         let firewall = |rule: &str| {

@@ -9,13 +9,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use tests::{code_block, code_blocks, within};
+use tests::{code_block, code_blocks, poll_until};
 
 use crate::{
     https::Internet,
     net,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const PAGE: &str = include_str!("../../../docs/examples/dockerfile.md");
@@ -31,8 +31,8 @@ esac
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 0).await?;
         let _database = Database::start(user).await?;
@@ -43,8 +43,10 @@ async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Res
         let step = async |heading, code| user.follow(code_block(PAGE, heading)?, code).await;
         let shows = async |title: &str| {
             let has_shipped = |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
-            within(&format!("the site says {title}"), async || internet.get(SITE).ok().filter(has_shipped))
-                .await
+            poll_until(&format!("the site says {title}"), async || {
+                internet.get(SITE).ok().filter(has_shipped)
+            })
+            .await
         };
 
         contains(&step("Set up the hosts", 0).await?, &["h1: installing runc", "h3: installing runc"])?;
@@ -97,7 +99,7 @@ struct Database(Child);
 
 impl Database {
     fn url() -> String {
-        format!("postgresql://shop@{}/postgres", net::US)
+        format!("postgresql://shop@{}/postgres", net::LAB_ADDRESS)
     }
 
     async fn start(user: &Workstation) -> Result<Self> {
@@ -106,9 +108,12 @@ impl Database {
             echo 'host all all samenet trust' > pg_hba.conf
             exec setpriv --reuid postgres --regid postgres --clear-groups postgres -D . -h \"$2\" -k '' -F";
         let mut server = Command::new("sh");
-        server.args(["-ec", script, "sh"]).arg(user.shared().join("database")).arg(net::US.to_string());
+        server
+            .args(["-ec", script, "sh"])
+            .arg(user.shared().join("database"))
+            .arg(net::LAB_ADDRESS.to_string());
         let database = Self(server.stdout(Stdio::null()).spawn().context("start PostgreSQL")?);
-        within("PostgreSQL answers", async || Self::query("SELECT 1").ok()).await?;
+        poll_until("PostgreSQL answers", async || Self::query("SELECT 1").ok()).await?;
         Ok(database)
     }
 

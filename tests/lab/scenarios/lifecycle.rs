@@ -5,13 +5,13 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use demo::programs::Released;
 use serde_json::Value;
-use tests::within;
+use tests::poll_until;
 
 use crate::{
     https::{ACME, DOMAIN, Internet, Visitors, leftovers, release},
     net,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const WEB: &str = "--service web --port 8080 --probe /";
@@ -27,8 +27,8 @@ async fn cluster(user: &Workstation) -> Result<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s40_a_fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
-    play(4, async |user: &mut Workstation| {
+async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
+    run_scenario(4, async |user: &mut Workstation| {
         let user = &*user;
         let old_cli = Released::LAST.agent()?.with_file_name("deployinator");
         let internet = Internet::start(user, 0).await?;
@@ -110,7 +110,7 @@ async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
     let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
     contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
-    within("the fleet level rises", async || {
+    poll_until("the fleet level rises", async || {
         (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level)).then_some(())
     })
     .await?;
@@ -157,20 +157,20 @@ async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
     let mismatch =
         async || Some(user.shell(0, "deployinator status").ok()?.contains("does not match tls.crt"));
     fs::write(&on_host, stale)?;
-    within("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
+    poll_until("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
     // The recipe of 0.3.0, now without the key.
     user.cli(&format!("ca host h1 --ca {FOLDER}/ca --into {FOLDER}/hosts"), 0).await?;
     let recipe = fs::read(stored.join("tls.crt"))?;
     user.cli("ca host h1", 0).await?;
     ensure!(fs::read(stored.join("tls.crt"))? != recipe, "without ./ca, the CA of setup is used");
     fs::copy(stored.join("tls.crt"), &on_host)?;
-    within("the notice ends", async || (!mismatch().await?).then_some(())).await?;
+    poll_until("the notice ends", async || (!mismatch().await?).then_some(())).await?;
     visitors.check("new certificates", 0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s41_a_host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
         let user = &*user;
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
         user.setup("h3 --only --service worker", 0).await?;
@@ -263,8 +263,8 @@ async fn hand_over(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s42_uninstall_spares_a_replacement_and_works_without_a_majority() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+async fn uninstall_spares_a_replacement_and_works_without_a_majority() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
         // The third machine takes over the name of the host that is not the voter.
         let old = usize::from(cluster(user).await?["leader"] == "h1");

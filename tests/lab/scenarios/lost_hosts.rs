@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::{begin, completed, play, some_holder, some_host_that};
+use super::{begin, completed, run_scenario, wait_for_holder, wait_for_phase};
 use crate::{
     fleet::{Lab, instance},
     machine::kill,
@@ -13,13 +13,13 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s03_agents_and_keepers_that_are_killed_cost_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn killed_agents_and_keepers_fail_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         begin(lab, "kills").await?;
-        // The holder's agent, the leader's, and then a keeper: the service of its host goes on.
-        let first = some_holder(lab).await?;
+        // Kill the holder's agent, the leader's agent, and then a keeper. The services keep running.
+        let first = wait_for_holder(lab).await?;
         lab.hosts[first].kill_agent()?;
         lab.start_agent(first)?;
         let status = lab.status().await?;
@@ -34,19 +34,19 @@ async fn s03_agents_and_keepers_that_are_killed_cost_no_request() -> Result<()> 
             kill(pid, Signal::KILL)?;
         }
         completed(lab, "kills").await?;
-        traffic.end(lab, "kills", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.verify(lab, "kills", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s03_a_host_that_is_frozen_in_mid_step_for_longer_than_every_timeout_goes_on() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn host_frozen_past_all_timeouts_resumes_its_change() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         begin(lab, "frozen").await?;
-        // While it starts it gets no requests: what it does not answer is missed by nobody.
-        let frozen = some_host_that(lab, &["starting", "probing"]).await?;
+        // A starting host receives no requests, so freezing it fails none.
+        let frozen = wait_for_phase(lab, &["starting", "probing"]).await?;
         lab.hosts[frozen].freeze(true)?;
         let silent = instance(lab.hosts[frozen].number);
         let held = lab.wait("a hold that names the silent holder", async |lab: &Lab| {
@@ -55,11 +55,11 @@ async fn s03_a_host_that_is_frozen_in_mid_step_for_longer_than_every_timeout_goe
             Ok(holds.iter().any(|hold| hold["name"] == "host_silent" && hold["host"] == silent.as_str()))
         });
         let held = held.await;
-        // Thawed whatever came of it, so that its logs can be read.
+        // Resume the host even after a failure, so that its logs can be read.
         lab.hosts[frozen].freeze(false)?;
         held?;
         completed(lab, "frozen").await?;
-        traffic.end(lab, "frozen", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.verify(lab, "frozen", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }

@@ -1,7 +1,8 @@
-//! What happens to the fleets.
+//! The scenarios, and the steps that they share.
 
 mod api_faults;
 mod archives;
+mod aws_identity;
 mod bad_releases;
 mod beside;
 mod cloud_hosts;
@@ -15,7 +16,7 @@ mod lost_hosts;
 mod network_balancer;
 mod nixos_example;
 mod partitions;
-mod powerless_hosts;
+mod power_loss;
 mod real_systemd;
 mod replaced_hosts;
 mod runner;
@@ -23,7 +24,6 @@ mod scale_in;
 mod setup;
 mod shared_budget;
 mod small_fleets;
-mod strangers;
 mod system;
 mod tutorial;
 mod two_services;
@@ -43,33 +43,34 @@ use crate::{
 
 /// Short waits, one slot.
 const POLICY: &str = "max_unavailable = 1\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
-/// The soak of both.
+/// The soak time of [`POLICY`] and [`TWO_SLOTS`].
 const SOAK: Duration = Duration::from_secs(1);
 /// Short waits, two slots.
 const TWO_SLOTS: &str = "max_unavailable = 2\ncanary = 1\nsoak = \"1s\"\n[deadlines]\nhealthy = \"10s\"\n";
-/// For a release that only sets the scene; `userdata` and `first_boot` show how a first one comes. It soaks until requests have followed.
+/// For a fixture's initial release; `userdata` and `first_boot` test first releases. The soak lets the balancer catch
+/// up.
 const ALL_AT_ONCE: &str = "max_unavailable = 9\ncanary = 9\nsoak = \"2s\"\n[deadlines]\nhealthy = \"30s\"\n";
 
-/// Sets up a fleet of five that serves release 1, and plays a scenario with it. What the agents logged is shown where it fails.
-async fn play(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
-    play_in(Layout::default(), scenario).await
+/// Runs a scenario on five hosts that serve release 1. Prints the agents' logs if it fails.
+async fn run_scenario(scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
+    run_with_layout(Layout::default(), scenario).await
 }
 
-/// The same in another layout, of which the first service serves release 1.
-async fn play_in(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
-    play_from_nothing(layout, async |lab: &mut Lab| {
+/// Like [`run_scenario`], with a custom layout whose first service serves release 1.
+async fn run_with_layout(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
+    run_unbooted(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
         expect(lab, &first, ALL_AT_ONCE, 0).await?;
-        told(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
+        run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
         scenario(lab).await
     })
     .await
 }
 
-/// The same with hosts of which none has been switched on yet.
-async fn play_from_nothing(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
-    let mut lab = Lab::set(layout).await?;
+/// Like [`run_with_layout`], but all hosts are still off.
+async fn run_unbooted(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Result<()>) -> Result<()> {
+    let mut lab = Lab::new(layout).await?;
     let outcome = scenario(&mut lab).await;
     if outcome.is_err() {
         eprintln!("{}", lab.logs());
@@ -79,11 +80,11 @@ async fn play_from_nothing(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) 
     outcome
 }
 
-/// Pushes, and expects this exit code. What was said comes back.
+/// Pushes a release, checks the exit code, and returns the output.
 async fn expect(lab: &Lab, path: &str, policy: &str, code: i32) -> Result<String> {
-    let (found, said) = lab.push(path, policy).await?;
-    ensure!(found == code, "the push of {path} ended with {found} instead of {code}: {said}");
-    Ok(said)
+    let (found, output) = lab.push(path, policy).await?;
+    ensure!(found == code, "the push of {path} ended with {found} instead of {code}: {output}");
+    Ok(output)
 }
 
 /// Pushes without waiting for its end.
@@ -95,32 +96,33 @@ async fn begin(lab: &Lab, name: &str) -> Result<()> {
 async fn begin_on(lab: &Lab, service: &str, recipe: &Recipe, policy: &str) -> Result<()> {
     let path = lab.release(recipe)?;
     let policy = lab.policy(policy)?.display().to_string();
-    let said = lab.ask(&["push", &path, "--service", service, "--policy", &policy]).await?;
-    ensure!(said.status.success(), "push: {}", String::from_utf8_lossy(&said.stderr));
+    let output = lab.run_cli(&["push", &path, "--service", service, "--policy", &policy]).await?;
+    ensure!(output.status.success(), "push: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
-/// What `status` says of a service.
+/// A service's entry in the status.
 fn service<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
     let services = status["services"].as_array().context("services")?;
     services.iter().find(|service| service["service"] == name).with_context(|| format!("no service {name}"))
 }
 
 /// Whether the fleet counts this host as one of the service's.
-async fn has(lab: &Lab, id: &str) -> Result<bool> {
+async fn has_host(lab: &Lab, id: &str) -> Result<bool> {
     let status = lab.status().await?;
     let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
     Ok(hosts.iter().any(|host| host["host"] == id))
 }
 
-/// Waits for a host whose change is in one of these phases, and says which.
-async fn some_host_that(lab: &Lab, phases: &[&str]) -> Result<usize> {
+/// Waits for a host whose change is in one of these phases, and returns its index.
+async fn wait_for_phase(lab: &Lab, phases: &[&str]) -> Result<usize> {
     let found = Cell::new(None);
     lab.wait(&format!("a host that is {}", phases.join(" or ")), async |lab: &Lab| {
         let status = lab.status().await?;
         let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
-        let is = |host: &Value| host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase));
-        found.set(hosts.iter().position(is));
+        let in_phase =
+            |host: &Value| host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase));
+        found.set(hosts.iter().position(in_phase));
         Ok(found.get().is_some())
     })
     .await?;
@@ -128,8 +130,8 @@ async fn some_host_that(lab: &Lab, phases: &[&str]) -> Result<usize> {
 }
 
 /// Waits for a host that is out for its change.
-async fn some_holder(lab: &Lab) -> Result<usize> {
-    some_host_that(lab, &["draining", "stopping", "starting", "probing", "joining", "soaking"]).await
+async fn wait_for_holder(lab: &Lab) -> Result<usize> {
+    wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining", "soaking"]).await
 }
 
 /// Waits until all hosts of the first service run a release and are in service.
@@ -151,7 +153,7 @@ async fn completed_on(lab: &Lab, name: &str, release: &str) -> Result<()> {
     .await
 }
 
-/// Waits until the balancer sends requests to a host, whatever its agent can say to others.
+/// Waits until the balancer reports a host healthy, even if its agent is partitioned.
 async fn in_service(lab: &Lab, host: usize) -> Result<()> {
     let name = instance(lab.hosts[host].number);
     lab.wait(&format!("{name} in service"), async |lab: &Lab| {
@@ -161,9 +163,9 @@ async fn in_service(lab: &Lab, host: usize) -> Result<()> {
     .await
 }
 
-/// Tells the agents something that they do at once.
-async fn told(lab: &Lab, words: &[&str]) -> Result<()> {
-    let said = lab.ask(words).await?;
-    ensure!(said.status.success(), "{}: {said:?}", words.join(" "));
+/// Runs a CLI command that must succeed.
+async fn run_ok(lab: &Lab, arguments: &[&str]) -> Result<()> {
+    let output = lab.run_cli(arguments).await?;
+    ensure!(output.status.success(), "{}: {output:?}", arguments.join(" "));
     Ok(())
 }

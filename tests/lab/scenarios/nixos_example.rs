@@ -1,9 +1,11 @@
 //! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host under load.
 //!
-//! The example's own: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the workflow's last two steps.
+//! The example's own: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the
+//! workflow's last two steps.
 //!
-//! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3 bucket. `nixos/tests` stands in for NixOS, and
-//! `tests/elixir/shop.nix` for the application's flake. The scenario plays GitHub's runner, and launches the Auto Scaling group's instances.
+//! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3 bucket. `nixos/tests`
+//! stands in for NixOS, and `tests/elixir/shop.nix` for the application's flake. The scenario plays GitHub's runner,
+//! and launches the Auto Scaling group's instances.
 
 mod commands;
 mod group;
@@ -25,7 +27,7 @@ use self::{
     group::Group,
     terraform::Applied,
 };
-use super::{play_from_nothing, userdata};
+use super::{run_unbooted, userdata};
 use crate::{
     fleet::{Lab, WEB},
     layout::Layout,
@@ -39,9 +41,9 @@ const SYSTEM_CHANNEL: (&str, &str) = ("releases", "system");
 const ADMISSION: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s47_the_example_deploys_and_survives_the_replacement_of_every_host() -> Result<()> {
+async fn example_deploys_and_survives_host_replacement() -> Result<()> {
     let cloud = Settings { registration: ADMISSION, ..Settings::default() };
-    play_from_nothing(Layout { hosts: 0, cloud, ..Layout::default() }, follow_the_guide).await
+    run_unbooted(Layout { hosts: 0, cloud, ..Layout::default() }, follow_the_guide).await
 }
 
 async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
@@ -62,7 +64,7 @@ async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
     let group = Group::create(lab, &applied).await?;
     group.reach_size(lab).await?;
     for host in 0..lab.hosts.len() {
-        userdata::says(lab, host, "deployinator: this host has joined its cluster").await?;
+        userdata::wait_for_console(lab, host, "deployinator: this host has joined its cluster").await?;
     }
     commands::install(lab)?;
     let engineer = Engineer::sign_in(lab).await?;
@@ -148,7 +150,8 @@ fn start_load(lab: &Lab) -> Load {
     })
 }
 
-/// Checks that the saved fleet shows both services on this version on the group's instances, and that every target has the secret.
+/// Checks that the saved fleet shows both services on this version on the group's instances, and that every target has
+/// the secret.
 async fn expect_version(lab: &Lab, engineer: &Engineer, group: &Group, version: &str) -> Result<()> {
     let instances = group.in_service(lab).await?;
     let status = engineer.run(lab, "deployinator --fleet shop status --output json").await?;

@@ -1,5 +1,5 @@
-//! Cables between hosts that are cut, flap, lose or delay what agents say to each other, in the middle of a rollout. Services, the cloud and
-//! the load stay within everybody's reach, so no request has a reason to fail.
+//! Partitions, flapping, loss and latency between agents during a rollout. Services and the cloud stay reachable, so no
+//! request may fail.
 
 use std::{
     cell::Cell,
@@ -11,22 +11,22 @@ use demo::releases::Recipe;
 use serde_json::Value;
 use tokio::{net::TcpStream, time::sleep};
 
-use super::{TWO_SLOTS, begin, completed, expect, in_service, play, some_holder};
+use super::{TWO_SLOTS, begin, completed, expect, in_service, run_scenario, wait_for_holder};
 use crate::{
     fleet::{AGENT, Lab, WEB, instance},
     traffic::Traffic,
 };
 
-/// What the agents of these hosts answer, also where it is an old answer.
-async fn seen_by(lab: &Lab, hosts: &[usize]) -> Result<Value> {
+/// The status from the agents of these hosts, even if it is stale.
+async fn status_from(lab: &Lab, hosts: &[usize]) -> Result<Value> {
     let agents: Vec<String> =
         hosts.iter().map(|host| format!("{}:{AGENT}", lab.hosts[*host].address)).collect();
     let mut command = lab.cli(&["status", "--output", "json"]);
-    let asked = command.env("DEPLOYINATOR_AGENTS", agents.join(",")).output();
-    let said =
-        tokio::time::timeout(Duration::from_secs(30), asked).await.context("status does not end")??;
-    let words = || String::from_utf8_lossy(&said.stderr).into_owned();
-    serde_json::from_slice(&said.stdout).with_context(words)
+    let running = command.env("DEPLOYINATOR_AGENTS", agents.join(",")).output();
+    let output =
+        tokio::time::timeout(Duration::from_secs(30), running).await.context("status timed out")??;
+    let stderr = || String::from_utf8_lossy(&output.stderr).into_owned();
+    serde_json::from_slice(&output.stdout).with_context(stderr)
 }
 
 /// All hosts but this one.
@@ -42,11 +42,11 @@ fn numbers(lab: &Lab, hosts: &[usize]) -> Vec<u8> {
     hosts.iter().map(|host| number(lab, *host)).collect()
 }
 
-/// Waits until these hosts are led by one of them, and says by which.
+/// Waits until one of these hosts leads them, and returns its index.
 async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
     let found = Cell::new(None);
     lab.wait("a leader", async |lab: &Lab| {
-        let status = seen_by(lab, hosts).await?;
+        let status = status_from(lab, hosts).await?;
         let leads = |host: &&usize| status["leader"] == instance(number(lab, **host)).as_str();
         found.set(hosts.iter().find(leads).copied().filter(|_| status["stale"].is_null()));
         Ok(found.get().is_some())
@@ -55,11 +55,11 @@ async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
     found.get().context("a leader")
 }
 
-/// Waits until these hosts hold the rollout for one that is silent: for itself, or, where it has come through, as it counts as out.
-async fn missed_by(lab: &Lab, hosts: &[usize], silent: usize) -> Result<()> {
+/// Waits for a hold that names the silent host: as a silent holder or, if its change is done, as unavailable.
+async fn wait_for_hold_on(lab: &Lab, hosts: &[usize], silent: usize) -> Result<()> {
     let name = instance(number(lab, silent));
     lab.wait(&format!("a hold that names {name}"), async |lab: &Lab| {
-        let status = seen_by(lab, hosts).await?;
+        let status = status_from(lab, hosts).await?;
         let holds = status["services"][0]["holds"].as_array().context("holds")?;
         let names = |hold: &Value| match hold["name"].as_str() {
             Some("host_silent") => hold["host"] == name.as_str(),
@@ -74,10 +74,10 @@ async fn missed_by(lab: &Lab, hosts: &[usize], silent: usize) -> Result<()> {
 }
 
 /// Waits for a host that is out for its change and does not lead.
-async fn some_holder_but(lab: &Lab, leader: usize) -> Result<usize> {
+async fn wait_for_holder_except(lab: &Lab, leader: usize) -> Result<usize> {
     let found = Cell::new(leader);
     lab.wait("a host that is out and does not lead", async |lab: &Lab| {
-        found.set(some_holder(lab).await?);
+        found.set(wait_for_holder(lab).await?);
         Ok(found.get() != leader)
     })
     .await?;
@@ -85,71 +85,72 @@ async fn some_holder_but(lab: &Lab, leader: usize) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s04_a_leader_and_a_holder_that_are_cut_off_hold_the_rollout_and_cost_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
-        let everybody: Vec<usize> = (0..lab.hosts.len()).collect();
-        let unheard = lab.release(&Recipe::good("unheard"))?;
+async fn isolated_leader_or_holder_holds_the_rollout() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
+        let all_hosts: Vec<usize> = (0..lab.hosts.len()).collect();
+        let refused = lab.release(&Recipe::good("unheard"))?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         begin(lab, "cut-off").await?;
-        some_holder(lab).await?;
-        // The leader: the others elect one of them, who waits for it. It knows itself that it leads nobody, and takes nothing.
-        let leader = leader_among(lab, &everybody).await?;
+        wait_for_holder(lab).await?;
+        // Isolate the leader. The others elect a new one, which waits for it. The old one reports stale and refuses
+        // pushes.
+        let leader = leader_among(lab, &all_hosts).await?;
         let rest = all_but(lab, leader);
         lab.net.cut_off(number(lab, leader), &numbers(lab, &rest))?;
         leader_among(lab, &rest).await?;
-        lab.wait("the leader that is cut off says that it is", async |lab: &Lab| {
-            Ok(!seen_by(lab, &[leader]).await?["stale"].is_null())
+        lab.wait("the isolated leader reports a stale status", async |lab: &Lab| {
+            Ok(!status_from(lab, &[leader]).await?["stale"].is_null())
         })
         .await?;
-        let mut push = lab.cli(&["push", &unheard, "--service", WEB, "--wait", "--timeout", "3s"]);
+        let mut push = lab.cli(&["push", &refused, "--service", WEB, "--wait", "--timeout", "3s"]);
         push.env("DEPLOYINATOR_AGENTS", format!("{}:{AGENT}", lab.hosts[leader].address));
-        let said = push.output().await.context("push to who is cut off")?;
-        ensure!(said.status.code() == Some(69), "it took a push: {said:?}");
-        missed_by(lab, &rest, leader).await?;
+        let output = push.output().await.context("push to the isolated leader")?;
+        ensure!(output.status.code() == Some(69), "the isolated leader accepted a push: {output:?}");
+        wait_for_hold_on(lab, &rest, leader).await?;
         lab.net.heal()?;
-        // The holder: it finishes alone what it was granted, and nobody goes on without it.
-        let leader = leader_among(lab, &everybody).await?;
-        let holder = some_holder_but(lab, leader).await?;
+        // Isolate the holder. It finishes its granted change alone, and the rollout waits for it.
+        let leader = leader_among(lab, &all_hosts).await?;
+        let holder = wait_for_holder_except(lab, leader).await?;
         let rest = all_but(lab, holder);
         lab.net.cut_off(number(lab, holder), &numbers(lab, &rest))?;
-        missed_by(lab, &rest, holder).await?;
+        wait_for_hold_on(lab, &rest, holder).await?;
         in_service(lab, holder).await?;
         lab.net.heal()?;
         completed(lab, "cut-off").await?;
-        traffic.end(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.verify(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s04_cables_that_carry_one_way_or_flap_hold_the_rollout_and_cost_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
-        let everybody: Vec<usize> = (0..lab.hosts.len()).collect();
+async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
+        let all_hosts: Vec<usize> = (0..lab.hosts.len()).collect();
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         begin(lab, "one-way").await?;
-        some_holder(lab).await?;
-        // A leader that hears everybody, and that nobody hears.
-        let leader = leader_among(lab, &everybody).await?;
+        wait_for_holder(lab).await?;
+        // The leader can receive, but not send.
+        let leader = leader_among(lab, &all_hosts).await?;
         let rest = all_but(lab, leader);
         for other in numbers(lab, &rest) {
             lab.net.cut_one_way(number(lab, leader), other)?;
         }
         leader_among(lab, &rest).await?;
-        missed_by(lab, &rest, leader).await?;
+        wait_for_hold_on(lab, &rest, leader).await?;
         lab.net.heal()?;
-        // A holder that would be heard, and that hears nobody.
-        let leader = leader_among(lab, &everybody).await?;
-        let holder = some_holder_but(lab, leader).await?;
+        // The holder can send, but not receive.
+        let leader = leader_among(lab, &all_hosts).await?;
+        let holder = wait_for_holder_except(lab, leader).await?;
         let rest = all_but(lab, holder);
         for other in numbers(lab, &rest) {
             lab.net.cut_one_way(other, number(lab, holder))?;
         }
-        missed_by(lab, &rest, holder).await?;
+        wait_for_hold_on(lab, &rest, holder).await?;
         lab.net.heal()?;
-        // A leader whose cable comes and goes, about as fast as leaders are elected.
-        let leader = leader_among(lab, &everybody).await?;
+        // The leader's link flaps at about the election timeout.
+        let leader = leader_among(lab, &all_hosts).await?;
         let rest = numbers(lab, &all_but(lab, leader));
         let status = lab.status().await?;
         ensure!(
@@ -163,14 +164,14 @@ async fn s04_cables_that_carry_one_way_or_flap_hold_the_rollout_and_cost_no_requ
             sleep(Duration::from_millis(700)).await;
         }
         completed(lab, "one-way").await?;
-        traffic.end(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.verify(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s04_cables_that_lose_a_fifth_cost_time_and_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn frame_loss_fails_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         lab.net.lose(20)?;
@@ -178,42 +179,42 @@ async fn s04_cables_that_lose_a_fifth_cost_time_and_no_request() -> Result<()> {
         expect(lab, &lossy, TWO_SLOTS, 0).await?;
         let lost = lab.net.lost()?;
         ensure!(lost > 0, "no frame was lost");
-        println!("figures: a fifth is lost: {lost} frames");
+        println!("figures: 20% loss: {lost} frames");
         lab.net.heal()?;
-        traffic.end(lab, "a fifth is lost", lab.hosts.len() - 2, began.elapsed()).await
+        traffic.verify(lab, "20% loss", lab.hosts.len() - 2, began.elapsed()).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s04_slow_cables_cost_time_and_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn high_latency_fails_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let all: Vec<usize> = (0..lab.hosts.len()).collect();
         let follower = all_but(lab, leader_among(lab, &all).await?)[0];
-        // From host to host it is two cables.
+        // Traffic between hosts crosses two cables.
         let delay = Duration::from_millis(100);
         let numbers = lab.hosts.iter().map(|host| host.number);
         let slow = numbers.map(|number| lab.net.slow_down(number, delay)).collect::<Result<Vec<_>>>()?;
-        lab.wait("a way by slow cables", async |lab: &Lab| {
-            let asked = Instant::now();
+        lab.wait("a delayed connection", async |lab: &Lab| {
+            let started = Instant::now();
             TcpStream::connect((lab.hosts[0].address, AGENT)).await.context("connect")?;
-            ensure!(2 * delay <= asked.elapsed(), "nothing is slow");
+            ensure!(started.elapsed() >= 2 * delay, "the connection was not delayed");
             Ok(true)
         })
         .await?;
-        // Its connections are made anew, each with a handshake and an introduction.
+        // A restarted agent must reconnect, with a handshake and an introduction for each connection.
         lab.hosts[follower].kill_agent()?;
         lab.start_agent(follower)?;
         lab.wait("a restarted agent reaches its leader", async |lab: &Lab| {
-            Ok(seen_by(lab, &[follower]).await?["stale"].is_null())
+            Ok(status_from(lab, &[follower]).await?["stale"].is_null())
         })
         .await?;
         let slowly = lab.release(&Recipe::good("slowly"))?;
         expect(lab, &slowly, TWO_SLOTS, 0).await?;
         drop(slow);
-        traffic.end(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
+        traffic.verify(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
     })
     .await
 }

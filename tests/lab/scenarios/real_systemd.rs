@@ -1,4 +1,5 @@
-//! A host with a real systemd and the units of this repository, set up as the guide says. Its agent is restarted, and the host reboots.
+//! A host with a real systemd and the units of this repository, set up as the guide says. Its agent is restarted, and
+//! the host reboots.
 
 use std::{fs, path::Path, time::Instant};
 
@@ -6,32 +7,32 @@ use anyhow::{Context, Result, ensure};
 use demo::programs::Programs;
 use tests::copy_system_units;
 
-use super::{completed, in_service, play_in, some_host_that, told};
+use super::{completed, in_service, run_ok, run_with_layout, wait_for_phase};
 use crate::{
     fleet::{Lab, WEB, instance},
-    layout::{Declared, Layout, SERVICE, instances},
-    machine::Make,
-    traffic::{Seen, Traffic},
+    layout::{Layout, SERVICE, ServiceConfig, instances},
+    machine::MachineOptions,
+    traffic::{Traffic, TrafficReport},
 };
 
-/// Limits that nobody has by chance. The second needs cgroups of version 2.
+/// Distinctive limits that cannot be defaults. The memory limit needs cgroup v2.
 const OPEN_FILES: u32 = 12_345;
 const MEMORY_BYTES: u64 = 555 << 20;
-/// What a cgroup of version 2 holds its processes to.
+/// The files with the limits of a v2 cgroup.
 const LIMITS: [&str; 3] = ["memory.max", "pids.max", "cpu.weight"];
 
 /// The process of the service on a host.
 #[derive(Debug, PartialEq, Eq)]
 struct Process {
     pid: i32,
-    /// Its own limits, its cgroups, and the limits of that of version 2, where it has one.
+    /// Its rlimits, its cgroups, and the limits of its v2 cgroup, if any.
     limits: String,
 }
 
 impl Process {
     fn of(lab: &Lab, host: usize) -> Result<Self> {
         let pids = lab.hosts[host].pids_of("demo-service --start-ms")?;
-        ensure!(pids.len() == 1, "the service has the processes {pids:?}, and not one");
+        ensure!(pids.len() == 1, "expected one service process, found {pids:?}");
         let pid = pids[0];
         let read = |file: &str| {
             let path = format!("/proc/{pid}/{file}");
@@ -48,78 +49,81 @@ impl Process {
     }
 }
 
-/// Types a command on a host.
-pub(super) fn typed(lab: &Lab, host: usize, program: &str, words: &[&str]) -> Result<()> {
-    let said = lab.hosts[host].command(Path::new(program))?.args(words).output().context("run a command")?;
-    let text = String::from_utf8_lossy(&said.stderr);
-    ensure!(said.status.success(), "{program} {}: {}: {text}", words.join(" "), said.status);
+/// Runs a command on a host, and requires success.
+pub(super) fn run_on_host(lab: &Lab, host: usize, program: &str, arguments: &[&str]) -> Result<()> {
+    let output =
+        lab.hosts[host].command(Path::new(program))?.args(arguments).output().context("run a command")?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{program} {}: {}: {text}", arguments.join(" "), output.status);
     Ok(())
 }
 
 /// Sets one more host up, as docs/guide/manual-install.md says, and waits until it is in service.
 async fn install(lab: &mut Lab) -> Result<usize> {
-    let host = lab.launch(Make { systemd: Some(Programs::find()?), ..Make::default() }).await?;
+    let host =
+        lab.launch(MachineOptions { systemd: Some(Programs::find()?), ..MachineOptions::default() }).await?;
     lab.hosts[host].switch_on()?;
     copy_system_units(&lab.hosts[host].units())?;
-    typed(lab, host, "systemctl", &["daemon-reload"])?;
-    typed(lab, host, "systemctl", &["enable", "--now", "deployinatord"])?;
+    run_on_host(lab, host, "systemctl", &["daemon-reload"])?;
+    run_on_host(lab, host, "systemctl", &["enable", "--now", "deployinatord"])?;
     in_service(lab, host).await?;
     completed(lab, "release-1").await?;
     Ok(host)
 }
 
-/// The service's process while the host drains. Who drains it has it in hand.
+/// The service's process during the drain. By then, the restarted agent has adopted it.
 async fn draining(lab: &Lab, host: usize) -> Result<Process> {
-    let found = some_host_that(lab, &["draining"]).await?;
+    let found = wait_for_phase(lab, &["draining"]).await?;
     ensure!(found == host, "h{} drains", lab.hosts[found].number);
     Process::of(lab, host)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s09_a_real_systemd_restarts_the_agent_and_reboots_the_host_and_the_service_is_there() -> Result<()> {
-    let more = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
-    let services = vec![Declared { more, ..Declared::behind(WEB, SERVICE, instances()) }];
-    play_in(Layout { hosts: 2, services, ..Layout::default() }, async |lab: &mut Lab| {
+async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
+    let extra_config = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
+    let services = vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE, instances()) }];
+    run_with_layout(Layout { hosts: 2, services, ..Layout::default() }, async |lab: &mut Lab| {
         let host = install(lab).await?;
         let name = instance(lab.hosts[host].number);
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let before = Process::of(lab, host)?;
         ensure!(before.limits.contains(&OPEN_FILES.to_string()), "its limits are not kept: {before:?}");
-        typed(lab, host, "systemctl", &["restart", "deployinatord"])?;
-        // Who reboots a host on purpose drains it before.
+        run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
+        // A planned reboot, with a drain first.
         let drain = ["hosts", "drain", &name, "--wait"];
-        let ((), after) = tokio::try_join!(told(lab, &drain), draining(lab, host))?;
+        let ((), after) = tokio::try_join!(run_ok(lab, &drain), draining(lab, host))?;
         ensure!(after == before, "the restart of the agent changed the service: {before:?}, now {after:?}");
         lab.hosts[host].reboot()?;
-        told(lab, &["hosts", "admit", &name, "--wait"]).await?;
-        traffic.end(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;
-        // Who does not gets the service back all the same.
+        run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
+        traffic.verify(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;
+        // The service also returns after a reboot without a drain.
         lab.hosts[host].reboot()?;
         in_service(lab, host).await?;
         completed(lab, "release-1").await?;
-        a_unit_that_is_stopped_as_others_shows_in_failed_requests(lab, host).await
+        default_kill_mode_fails_requests(lab, host).await
     })
     .await
 }
 
-/// The control: without what is special about the agent's unit, its restart ends the service.
-async fn a_unit_that_is_stopped_as_others_shows_in_failed_requests(lab: &Lab, host: usize) -> Result<()> {
+/// The control: with the default `KillMode`, restarting the agent kills the service.
+async fn default_kill_mode_fails_requests(lab: &Lab, host: usize) -> Result<()> {
     let folder = lab.hosts[host].units().join("deployinatord.service.d");
     fs::create_dir_all(&folder).context("make a folder for settings")?;
     fs::write(folder.join("control.conf"), "[Service]\nKillMode=control-group\n")
         .context("change the unit")?;
-    typed(lab, host, "systemctl", &["daemon-reload"])?;
+    run_on_host(lab, host, "systemctl", &["daemon-reload"])?;
     let before = Process::of(lab, host)?;
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
-    typed(lab, host, "systemctl", &["restart", "deployinatord"])?;
+    run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
     lab.wait("another process of the service", async |lab: &Lab| {
         Ok(Process::of(lab, host)?.pid != before.pid)
     })
     .await?;
-    let Seen { by_plane, by_haproxy, .. } = traffic.seen(lab, "systemd, control", began.elapsed()).await?;
-    let failed = by_plane.failed + by_haproxy.failed;
+    let TrafficReport { by_fakeaws, by_haproxy, .. } =
+        traffic.stop(lab, "systemd, control", began.elapsed()).await?;
+    let failed = by_fakeaws.failed + by_haproxy.failed;
     ensure!(failed > 0, "the service was ended without a drain, and no request failed");
     Ok(())
 }

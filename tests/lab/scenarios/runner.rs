@@ -1,5 +1,5 @@
-//! A host that builds releases, as `nixos/builder.nix` has it. Real are systemd, its units, Nix and the command line of AWS. GitHub, its runner and
-//! NixOS' module for runners are stand-ins.
+//! A build host configured by `nixos/builder.nix`. Systemd, the units, Nix and the AWS CLI are real. GitHub, its runner
+//! and the NixOS module for runners are stand-ins.
 
 use std::{fs, net::SocketAddr, path::Path, process::Command};
 
@@ -12,17 +12,17 @@ use demo::{
 use super::{
     completed,
     first_boot::history,
-    play_from_nothing,
-    real_systemd::typed,
-    userdata::{says, times},
+    real_systemd::run_on_host,
+    run_unbooted,
+    userdata::{count_in_console, wait_for_console},
 };
 use crate::{
     builder::expression,
     fleet::{Lab, instance},
     github::{GitHub, REFUSAL, TOKEN},
-    layout::{Declared, Layout},
-    machine::Make,
-    net::US,
+    layout::{Layout, ServiceConfig},
+    machine::MachineOptions,
+    net::LAB_ADDRESS,
 };
 
 /// The modules for NixOS.
@@ -30,7 +30,7 @@ pub(super) const NIXOS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../nixos");
 const BUCKET: &str = "releases";
 const CHANNEL: &str = "s3://releases/web/stable";
 
-/// What the module takes for granted on NixOS: Nix' daemon, and the command line of AWS. That of Debian has to be told where another AWS is.
+/// Provides the Nix daemon and the AWS CLI, which the module expects. Debian's CLI needs an explicit endpoint.
 const SYSTEM: &str = r#"set -e
 cat > /etc/systemd/system/nix-daemon.socket <<'END'
 [Socket]
@@ -51,7 +51,7 @@ chmod +x /programs/awscli2/bin/aws
 /// Debian's packages that the host needs, each with its program.
 const PACKAGES: [(&str, &str); 2] = [("awscli", "/usr/bin/aws"), ("jq", "/usr/bin/jq")];
 
-/// Starts one more host, which is none of the fleet, with the units that the module comes to.
+/// Boots a host outside the fleet, with the units that the module generates.
 async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
     for (package, program) in PACKAGES {
         ensure!(Path::new(program).exists(), "there is no {program}: apt-get install {package}");
@@ -60,8 +60,9 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
         Command::new("cp").args(["-r", NIXOS]).arg(lab.dir()).status().context("copy the modules")?;
     ensure!(copied.success(), "the modules cannot be copied: {copied}");
     let environment = vec![("GITHUB_API_URL".to_owned(), format!("http://{github}"))];
-    let make = Make { systemd: Some(Programs::find()?), environment, ..Make::default() };
-    let host = lab.launch(make).await?;
+    let options =
+        MachineOptions { systemd: Some(Programs::find()?), environment, ..MachineOptions::default() };
+    let host = lab.launch(options).await?;
     lab.cloud.set_tags(&instance(lab.hosts[host].number), &Default::default()).await?;
     lab.hosts[host].switch_on()?;
     let dir = lab.dir().display();
@@ -81,24 +82,28 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
          cp -r --no-preserve=mode \"$etc\"/. /etc/\nsystemd-sysusers nixos.conf\nsystemctl daemon-reload\nsystemctl start nix-daemon.socket\n\
          systemctl start --no-block github-runner-deployinator\n"
     );
-    typed(lab, host, "bash", &["-c", &script])?;
+    run_on_host(lab, host, "bash", &["-c", &script])?;
     Ok(host)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s16_a_builder_registers_once_its_token_is_good_and_a_fleet_runs_what_it_publishes() -> Result<()> {
+async fn builder_retries_registration_and_publishes_a_release() -> Result<()> {
     let channel = format!("channel = {{ url = \"{CHANNEL}\", poll = \"2s\" }}\n");
     let layout = Layout::default();
-    let services = layout.services.into_iter().map(|web| Declared { more: channel.clone(), ..web }).collect();
-    play_from_nothing(Layout { hosts: 1, services, ..Layout::default() }, register_and_publish).await
+    let services = layout
+        .services
+        .into_iter()
+        .map(|web| ServiceConfig { extra_config: channel.clone(), ..web })
+        .collect();
+    run_unbooted(Layout { hosts: 1, services, ..Layout::default() }, register_and_publish).await
 }
 
 async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     let programs = Programs::find()?;
     let runs = lab.dir().join("migrations");
-    let made = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &runs)?;
-    let job = format!("nix-build -E '{}'\ndeployinator-publish ./result\n", expression("release-1", &made));
-    let github = SocketAddr::from((US, 8093));
+    let folder = releases::write(lab.dir(), &Recipe::good("release-1"), &programs.service, &runs)?;
+    let job = format!("nix-build -E '{}'\ndeployinator-publish ./result\n", expression("release-1", &folder));
+    let github = SocketAddr::from((LAB_ADDRESS, 8093));
     let stand_in = GitHub::start(github, job).await?;
 
     let secret = async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
@@ -107,13 +112,14 @@ async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("make a bucket")?;
     let builder = install(lab, github).await?;
     lab.boot(0)?;
-    lab.wait("another try of the runner", async |lab: &Lab| Ok(times(lab, builder, REFUSAL) > 1)).await?;
+    lab.wait("another try of the runner", async |lab: &Lab| Ok(count_in_console(lab, builder, REFUSAL) > 1))
+        .await?;
     lab.cloud.put_object("ssm", "/builder/github-token", TOKEN.into()).await?;
-    says(lab, builder, "published ").await?;
+    wait_for_console(lab, builder, "published ").await?;
 
-    // Its hosts take what is signed with that key, and nothing else.
+    // The hosts accept only releases signed with that key.
     completed(lab, "release-1").await?;
-    let began = stand_in.taken().context("nobody took the job")?;
+    let began = stand_in.taken().context("no runner took the job")?;
     println!(
         "figures: builder: {:.1} s from the job's beginning to completed",
         began.elapsed().as_secs_f64()

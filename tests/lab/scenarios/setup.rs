@@ -5,12 +5,12 @@ use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
 use anyhow::{Result, ensure};
 use demo::programs::Programs;
 use serde_json::Value;
-use tests::within;
+use tests::poll_until;
 
 use crate::{
     net,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
@@ -49,8 +49,8 @@ async fn push(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s20_bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
-    play(4, async |user: &mut Workstation| {
+async fn bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
+    run_scenario(4, async |user: &mut Workstation| {
         let command = format!("root@h1 root@h2 h3 {WEB}");
         let bare = user.snapshot()?;
         let plan = user.setup(&format!("{command} --dry-run"), 0).await?;
@@ -103,21 +103,22 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
         contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
     }
     ensure!(cluster_of(user, 3)? == cluster_of(user, 0)?);
-    within("the new host serves the release", async || page(user, 3).ok().filter(|page| page == PAGE))
+    poll_until("the new host serves the release", async || page(user, 3).ok().filter(|page| page == PAGE))
         .await
         .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s21_setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<()> {
-    play(1, async |user: &mut Workstation| {
+async fn setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<()> {
+    run_scenario(1, async |user: &mut Workstation| {
         // h2 has an unknown key, h3 reports a 32-bit processor, and h9 does not exist.
         let unknown = user.boot("env").await?;
         let other_processor = user.boot("linux32").await?;
         user.trust(other_processor)?;
         write_programs_for_a_newer_glibc(user)?;
         user.shell(unknown, "mount -t tmpfs -o size=1m tmpfs /usr/local/bin")?;
-        let (user, bare) = (&*user, user.snapshot()?);
+        let user = &*user;
+        let bare = user.snapshot()?;
         let refused = async |arguments: &str, code, parts: &[&str]| {
             let output = user.setup(&format!("root@h1 {arguments} {WEB}"), code).await?;
             ensure!(user.snapshot()? == bare, "{arguments}: a host was changed");
@@ -182,8 +183,8 @@ fn write_programs_for_a_newer_glibc(user: &Workstation) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s22_setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
         // A file in place of the folder stops the installation halfway.
         user.shell(0, "touch /etc/deployinator/tls")?;
         contains(&user.setup(&format!("h1 {WEB}"), 1).await?, &["again to resume"])?;
@@ -209,7 +210,7 @@ async fn s22_setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         }
         contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
 
-        within("all hosts vote", async || {
+        poll_until("all hosts vote", async || {
             let shown = user.cli("cluster show", 0).await.ok()?;
             shown.contains("3 voters").then_some(())
         })

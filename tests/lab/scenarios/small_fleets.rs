@@ -4,13 +4,13 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::within;
+use tests::poll_until;
 
 use crate::{
     https::{ACME, DOMAIN, Internet, point_to, release},
     net,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const WEB: &str = "--service web --port 8080 --probe /";
@@ -37,7 +37,7 @@ async fn deploy(user: &Workstation, hosts: usize) -> Result<()> {
 }
 
 async fn wait_for_page(user: &Workstation, internet: &Internet, page: &str) -> Result<()> {
-    let served = within(&format!("the site answers {page:?}"), async || {
+    let served = poll_until(&format!("the site answers {page:?}"), async || {
         internet.get(&format!("https://{DOMAIN}/")).ok().filter(|it| *it == format!("{page} 200"))
     })
     .await;
@@ -66,8 +66,8 @@ async fn invite_bob(user: &Workstation) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s53_root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
         user.setup(&format!("h1 h2 {WEB} --domain {DOMAIN} {ACME} --install"), 0).await?;
         deploy(user, 2).await?;
@@ -139,8 +139,8 @@ fn voter(user: &Workstation) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s54_setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
-    play(4, async |user: &mut Workstation| {
+async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
+    run_scenario(4, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
         let setup = format!("h1 {WEB} --domain {DOMAIN} {ACME} --install");
         let backup = suggested(&user.setup(&setup, 0).await?, "cluster backup")?;
@@ -192,8 +192,8 @@ async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s55_the_second_host_takes_over_from_a_lost_voter() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
         let lost = voter(user)?;
         let survivor = 1 - lost;
@@ -205,13 +205,13 @@ async fn s55_the_second_host_takes_over_from_a_lost_voter() -> Result<()> {
 
         // The power cut itself would fail the requests that are open on that host. Its processes do not end at once.
         user.hosts[lost].switch_off();
-        within("the lost host accepts no connection", async || {
+        poll_until("the lost host accepts no connection", async || {
             let address = (user.hosts[lost].address, 8080).into();
             std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(1)).err()
         })
         .await?;
         let visitors = internet.visitors();
-        let recover = within("status suggests a recovery", async || {
+        let recover = poll_until("status suggests a recovery", async || {
             suggested(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
         })
         .await?;
@@ -227,19 +227,19 @@ async fn s55_the_second_host_takes_over_from_a_lost_voter() -> Result<()> {
 
         // The removal has ended the old voter's grant.
         user.hosts[lost].switch_on()?;
-        let grant = within("the old voter joins", async || {
+        let grant = poll_until("the old voter joins", async || {
             suggested(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
         })
         .await?;
         user.cli(&grant.replace("HOST", &format!("h{}", lost + 1)), 0).await?;
-        within("the old voter serves the new release", async || {
+        poll_until("the old voter serves the new release", async || {
             [8080, 8180].into_iter().find(|port| {
                 let url = format!("http://{}:{port}/", user.hosts[lost].address);
                 net::run(&["curl", "-fsS", "--noproxy", "*", "-m", "5", &url]).is_ok_and(|it| it == page)
             })
         })
         .await?;
-        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         visitors.check("the return of the old voter", 0)
     })
     .await

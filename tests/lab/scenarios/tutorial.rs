@@ -5,14 +5,14 @@ use anyhow::{Result, ensure};
 use crate::{
     https::{DOMAIN, Internet, leftovers},
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
-    play(0, async |user: &mut Workstation| {
+async fn tutorial_works_and_shows_real_output() -> Result<()> {
+    run_scenario(0, async |user: &mut Workstation| {
         for _ in 0..3 {
             user.boot_cloud_host().await?;
         }

@@ -8,22 +8,22 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{POLICY, begin_on, completed_on, play, play_in, service, some_host_that};
+use super::{POLICY, begin_on, completed_on, run_scenario, run_with_layout, service, wait_for_phase};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Declared, Layout, SERVICE, instances},
+    layout::{Layout, SERVICE, ServiceConfig, instances},
     traffic::Traffic,
 };
 
-/// A second service with a balancer, and one that nobody sends requests to.
+/// A second service with a balancer, and a headless one.
 const API: &str = "api";
 const JOBS: &str = "jobs";
 
 fn layout() -> Layout {
     let services = vec![
-        Declared::behind(WEB, SERVICE, instances()),
-        Declared::behind(API, SERVICE + 1, instances()),
-        Declared::headless(JOBS, SERVICE + 2),
+        ServiceConfig::behind(WEB, SERVICE, instances()),
+        ServiceConfig::behind(API, SERVICE + 1, instances()),
+        ServiceConfig::headless(JOBS, SERVICE + 2),
     ];
     Layout { services, ..Layout::default() }
 }
@@ -37,16 +37,16 @@ fn holders(status: &Value, name: &str) -> Result<usize> {
     Ok(service(status, name)?["slots"]["holders"].as_array().context("holders")?.len())
 }
 
-/// What was seen while the services rolled.
+/// Observations during the rollouts.
 #[derive(Debug, Default)]
-struct Seen {
+struct Observations {
     /// How often both services had a host out at the same time.
     both_out: usize,
 }
 
-/// Looks until both services have completed.
-async fn watches(lab: &Lab, number: u32) -> Result<Seen> {
-    let mut seen = Seen::default();
+/// Polls until both services have completed.
+async fn watch_rollouts(lab: &Lab, number: u32) -> Result<Observations> {
+    let mut seen = Observations::default();
     let deadline = Instant::now() + Duration::from_secs(150);
     loop {
         let status = lab.status().await?;
@@ -72,13 +72,13 @@ async fn watches(lab: &Lab, number: u32) -> Result<Seen> {
 async fn restart_agents(lab: &mut Lab) -> Result<()> {
     let mut left: Vec<usize> = (0..lab.hosts.len()).collect();
     while !left.is_empty() {
-        let host = some_host_that(lab, &["draining", "stopping", "starting", "probing", "joining"]).await?;
+        let host = wait_for_phase(lab, &["draining", "stopping", "starting", "probing", "joining"]).await?;
         let Some(at) = left.iter().position(|it| *it == host) else { continue };
         left.remove(at);
         lab.hosts[host].signal_agent(Signal::TERM)?;
         let deadline = Instant::now() + Duration::from_secs(30);
         while !lab.hosts[host].agent_has_ended()? {
-            ensure!(Instant::now() < deadline, "an agent that was told to end does not");
+            ensure!(Instant::now() < deadline, "the agent did not exit after SIGTERM");
             sleep(Duration::from_millis(20)).await;
         }
         lab.start_agent(host)?;
@@ -87,8 +87,8 @@ async fn restart_agents(lab: &mut Lab) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s07_two_services_roll_at_once_under_locks_of_their_own() -> Result<()> {
-    play_in(layout(), async |lab: &mut Lab| {
+async fn services_roll_concurrently_with_separate_slots() -> Result<()> {
+    run_with_layout(layout(), async |lab: &mut Lab| {
         for name in [API, JOBS] {
             begin_on(lab, name, &release(name, 1), POLICY).await?;
         }
@@ -101,30 +101,27 @@ async fn s07_two_services_roll_at_once_under_locks_of_their_own() -> Result<()> 
         for name in [WEB, API, JOBS] {
             begin_on(lab, name, &release(name, 2), POLICY).await?;
         }
-        let seen = watches(lab, 2).await?;
-        ensure!(seen.both_out > 0, "never was a host out for each of both at the same time");
+        let seen = watch_rollouts(lab, 2).await?;
+        ensure!(seen.both_out > 0, "the rollouts never overlapped");
         completed_on(lab, JOBS, &format!("{JOBS}-2")).await?;
         let took = began.elapsed();
         let floor = lab.hosts.len() - 1;
-        println!(
-            "figures: two services: both had a host out {} times of those that were looked",
-            seen.both_out
-        );
-        web.end(lab, "two services: web", floor, took).await?;
-        api.end(lab, "two services: api", floor, took).await
+        println!("figures: two services: both had a host out in {} samples", seen.both_out);
+        web.verify(lab, "two services: web", floor, took).await?;
+        api.verify(lab, "two services: api", floor, took).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s07_agents_that_are_restarted_one_by_one_during_a_rollout_cost_no_request() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn agent_restarts_during_a_rollout_fail_no_request() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         begin_on(lab, WEB, &release(WEB, 2), POLICY).await?;
         restart_agents(lab).await?;
         completed_on(lab, WEB, &format!("{WEB}-2")).await?;
-        traffic.end(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
+        traffic.verify(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
 }

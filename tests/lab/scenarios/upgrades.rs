@@ -1,4 +1,4 @@
-//! Another build of the package on each host, one after the other, with the lines that the guide gives for it.
+//! Upgrades the package on one host at a time, with the commands from the guide.
 
 use std::{
     fs,
@@ -8,33 +8,33 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{completed, real_systemd::typed, told, userdata::package};
+use super::{completed, real_systemd::run_on_host, run_ok, userdata::package};
 use crate::{
     fleet::{AGENT, Lab},
     traffic::Traffic,
 };
 
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/upgrade.md");
-/// How the steps begin that a host with the tarball is upgraded with.
+/// The prefixes of the guide's commands for a tarball upgrade.
 const STEPS: [&str; 2] = ["tar -xzf deployinator-", "systemctl daemon-reload && systemctl restart"];
 const AGENTS: &str = "deployinatord";
 const KEEPERS: &str = "deployinatord-keeper";
 
-/// What the guide says from these words on, on the line where they are.
-fn step(words: &str) -> Result<String> {
+/// The guide's text from `prefix` to the end of that line.
+fn step(prefix: &str) -> Result<String> {
     let text = fs::read_to_string(GUIDE).context("read the guide")?;
-    let found = text.lines().find_map(|line| line.find(words).map(|at| line[at..].to_owned()));
-    found.with_context(|| format!("{GUIDE} does not say: {words}"))
+    let found = text.lines().find_map(|line| line.find(prefix).map(|at| line[at..].to_owned()));
+    found.with_context(|| format!("{GUIDE} does not contain: {prefix}"))
 }
 
-/// The one process on a host that runs this program, and the file that it runs, even if another one has its name by now.
+/// The only process of this program on a host, and a path to its executable that works after the file is replaced.
 fn running(lab: &Lab, host: usize, program: &str) -> Result<(i32, PathBuf)> {
-    let is_it = |pid: &i32| {
+    let has_name = |pid: &i32| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        // The kernel keeps 15 letters of a name.
+        // The kernel truncates names to 15 bytes.
         name.trim() == &program[..program.len().min(15)]
     };
-    let pids: Vec<i32> = lab.hosts[host].pids_of(program)?.into_iter().filter(is_it).collect();
+    let pids: Vec<i32> = lab.hosts[host].pids_of(program)?.into_iter().filter(has_name).collect();
     ensure!(pids.len() == 1, "{program} has the processes {pids:?} on h{}", lab.hosts[host].number);
     Ok((pids[0], format!("/proc/{}/exe", pids[0]).into()))
 }
@@ -47,7 +47,7 @@ fn is_same(one: &Path, other: &Path) -> Result<bool> {
 /// The process of the service on a host.
 fn service(lab: &Lab, host: usize) -> Result<Vec<i32>> {
     let pids = lab.hosts[host].pids_of("demo-service --start-ms")?;
-    ensure!(pids.len() == 1, "the service has the processes {pids:?}, and not one");
+    ensure!(pids.len() == 1, "expected one service process, found {pids:?}");
     Ok(pids)
 }
 
@@ -70,10 +70,10 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
         let (agent, program) = running(lab, host, AGENTS)?;
         let before = service(lab, host)?;
         ensure!(!is_same(&program, &new.join(AGENTS))?, "the packages do not differ");
-        typed(lab, host, "sh", &["-c", &script])?;
+        run_on_host(lab, host, "sh", &["-c", &script])?;
         let address = format!("{}:{AGENT}", lab.hosts[host].address);
         lab.wait(&format!("the agent at {address}"), async |lab: &Lab| {
-            Ok(lab.ask(&["--agent", &address, "status"]).await?.status.success())
+            Ok(lab.run_cli(&["--agent", &address, "status"]).await?.status.success())
         })
         .await?;
         let (next, program) = running(lab, host, AGENTS)?;
@@ -83,12 +83,12 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
         );
         ensure!(service(lab, host)? == before, "the upgrade at {address} changed the service's process");
     }
-    // Until then the old ones stay.
-    told(lab, &["restart", "--service", "web", "--wait"]).await?;
+    // The old keepers run until the service restarts.
+    run_ok(lab, &["restart", "--service", "web", "--wait"]).await?;
     for host in hosts.iter().copied() {
         let (_, program) = running(lab, host, KEEPERS)?;
         ensure!(is_same(&program, &new.join(KEEPERS))?, "h{} has its old keeper", lab.hosts[host].number);
     }
     completed(lab, "").await?;
-    traffic.end(lab, "upgrade of the package", hosts.len() - 1, began.elapsed()).await
+    traffic.verify(lab, "upgrade of the package", hosts.len() - 1, began.elapsed()).await
 }

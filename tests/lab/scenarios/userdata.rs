@@ -16,37 +16,38 @@ use demo::{
 use serde_json::{Value, json};
 
 use super::{
-    completed, in_service, play_from_nothing,
-    real_systemd::typed,
+    completed, in_service,
+    real_systemd::run_on_host,
+    run_ok, run_unbooted,
     runner::NIXOS,
     scale_in::{add_to_group, make_group, scale_in},
-    told, upgrades,
+    upgrades,
 };
 use crate::{
     fleet::{Lab, WEB, instance},
-    layout::{Declared, Layout, Store},
-    machine::{By, FirstBoot, Make},
+    layout::{Layout, ServiceConfig, Store},
+    machine::{FirstBoot, MachineOptions, UserdataRunner},
     traffic::Traffic,
 };
 
-/// The bucket of all that CI publishes.
+/// The bucket that CI publishes to.
 const BUCKET: &str = "releases";
 /// The object that names the release to run.
 const CHANNEL: &str = "web/stable";
-/// What a host says that has to wait, and one that has nothing to do.
-const AGAIN: &str = "deployinator: tries again in";
-const THERE_ALREADY: &str = "deployinator: this host is set up already";
+/// The console messages of a host that retries, and of one that is already set up.
+const RETRYING: &str = "deployinator: tries again in";
+const ALREADY_SET_UP: &str = "deployinator: this host is set up already";
 
-/// What a program says about this input.
-fn said(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
+/// Runs a program with this input, and returns its stdout.
+fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
     let mut file = tempfile::tempfile().context("make a file")?;
     file.write_all(input).and_then(|()| file.rewind()).context("write a file")?;
-    let said = command.stdin(Stdio::from(file)).output().with_context(|| format!("run {command:?}"))?;
-    ensure!(said.status.success(), "{command:?}: {}", String::from_utf8_lossy(&said.stderr));
-    Ok(said.stdout)
+    let output = command.stdin(Stdio::from(file)).output().with_context(|| format!("run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
 }
 
-/// Has Terraform fill a template in, and encode it with the function that the module uses for it.
+/// Renders a template with Terraform, and encodes it with the same function as the module.
 fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
     let file = lab.dir().join("variables.json");
     let mut variables = variables.clone();
@@ -56,17 +57,17 @@ fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Resul
     let file = file.display();
     let expression =
         format!("{encode}(templatefile(\"{}\", jsondecode(file(\"{file}\"))))\n", template.display());
-    // Without a folder of its own it would read this one.
+    // Otherwise Terraform would read the current directory.
     let mut terraform = Command::new("terraform");
     terraform.arg("console").current_dir(lab.dir()).env("CHECKPOINT_DISABLE", "1");
-    let text = said(&mut terraform, expression.as_bytes()).context(
-        "hosts get what Terraform makes of the template: install it from https://developer.hashicorp.com/terraform/install",
+    let text = pipe(&mut terraform, expression.as_bytes()).context(
+        "rendering the template needs Terraform: install it from https://developer.hashicorp.com/terraform/install",
     )?;
-    let quoted: String = serde_json::from_slice(&text).context("read what Terraform said")?;
-    said(Command::new("base64").arg("--decode"), quoted.as_bytes())
+    let quoted: String = serde_json::from_slice(&text).context("parse Terraform's output")?;
+    pipe(Command::new("base64").arg("--decode"), quoted.as_bytes())
 }
 
-/// Puts the programs that are here and the units into a folder, as a package has them. The programs of each version differ.
+/// Lays out the built programs and the units as in a package. Each version gets distinct programs.
 fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
     let folder = lab.dir().join(format!("package-{version}"));
     let bin = folder.join("bin");
@@ -76,8 +77,8 @@ fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
     let keeper = programs.agent.with_file_name("deployinatord-keeper");
     for program in [&programs.agent, &keeper, &programs.cli] {
         let to = bin.join(program.file_name().context("a program")?);
-        said(Command::new("strip").arg("-o").arg(&to).arg(program), &[])?;
-        // What follows a program in its file is nothing to it.
+        pipe(Command::new("strip").arg("-o").arg(&to).arg(program), &[])?;
+        // Trailing bytes do not affect an executable.
         let file = fs::File::options().append(true).open(&to);
         file.and_then(|mut file| file.write_all(version.as_bytes())).context("mark a program")?;
     }
@@ -85,78 +86,84 @@ fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Makes what `cargo xtask package` makes for systems without Debian's packages.
+/// Builds a tarball like that of `cargo xtask package`.
 pub(super) fn package(lab: &Lab, version: &str) -> Result<Vec<u8>> {
     let folder = unpacked(lab, version)?;
     let mut tar = Command::new("tar");
     tar.args(["--create", "--file=-", "--use-compress-program=gzip -1"]);
     tar.arg(format!("--transform=s,^,deployinator-{version}/,"));
-    said(tar.arg("--directory").arg(&folder).args(["bin", "lib"]), &[])
+    pipe(tar.arg("--directory").arg(&folder).args(["bin", "lib"]), &[])
 }
 
 /// Boots one more host with nothing but its userdata, as the group launches it.
-async fn boot(lab: &mut Lab, by: By, userdata: &[u8]) -> Result<usize> {
+async fn boot(lab: &mut Lab, by: UserdataRunner, userdata: &[u8]) -> Result<usize> {
     let first_boot = Some(FirstBoot { by, userdata: userdata.to_vec() });
-    let host = lab.launch(Make { systemd: Some(Programs::find()?), first_boot, ..Make::default() }).await?;
+    let host = lab
+        .launch(MachineOptions { systemd: Some(Programs::find()?), first_boot, ..MachineOptions::default() })
+        .await?;
     add_to_group(lab, host).await?;
     lab.hosts[host].switch_on()?;
     Ok(host)
 }
 
-/// How often a host has said something, on its console.
-pub(super) fn times(lab: &Lab, host: usize, words: &str) -> usize {
+/// Counts the occurrences of `text` on a host's console.
+pub(super) fn count_in_console(lab: &Lab, host: usize, text: &str) -> usize {
     let console = fs::read(lab.hosts[host].log()).unwrap_or_default();
-    String::from_utf8_lossy(&console).matches(words).count()
+    String::from_utf8_lossy(&console).matches(text).count()
 }
 
-pub(super) async fn says(lab: &Lab, host: usize, words: &str) -> Result<()> {
-    let what = format!("h{} to say: {words}", lab.hosts[host].number);
-    lab.wait(&what, async |lab: &Lab| Ok(times(lab, host, words) > 0)).await
+pub(super) async fn wait_for_console(lab: &Lab, host: usize, text: &str) -> Result<()> {
+    let what = format!("h{} to print: {text}", lab.hosts[host].number);
+    lab.wait(&what, async |lab: &Lab| Ok(count_in_console(lab, host, text) > 0)).await
 }
 
-/// What the first hosts are told: three of them are enough for a cluster.
+/// The hosts' configuration, in which three hosts form a cluster.
 fn configuration(lab: &Lab) -> String {
     lab.configuration().replace("bootstrap_expect = 0", "bootstrap_expect = 3")
 }
 
-/// Drains a host, boots it anew, and has it serve again.
+/// Drains, reboots and readmits a host.
 async fn reboot(lab: &mut Lab, host: usize) -> Result<()> {
     let name = instance(lab.hosts[host].number);
-    told(lab, &["hosts", "drain", &name, "--wait"]).await?;
+    run_ok(lab, &["hosts", "drain", &name, "--wait"]).await?;
     lab.hosts[host].reboot()?;
-    told(lab, &["hosts", "admit", &name, "--wait"]).await?;
+    run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
     in_service(lab, host).await
 }
 
-/// Publishes a release as CI does for hosts without Nix: an archive, and word of it.
+/// Uploads an archive and updates the channel, as CI does for hosts without Nix.
 async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let programs = Programs::find()?;
     let runs = lab.dir().join("migrations");
-    let made = releases::write(lab.dir(), &Recipe::good(name), &programs.service, &runs);
-    let made = made.context("write a release")?;
-    let [from, to] = [&made, lab.dir()].map(|path| path.display().to_string());
-    let packed = lab.ask(&["pack", &from, "-o", &to]).await?;
+    let folder = releases::write(lab.dir(), &Recipe::good(name), &programs.service, &runs);
+    let folder = folder.context("write a release")?;
+    let [from, to] = [&folder, lab.dir()].map(|path| path.display().to_string());
+    let packed = lab.run_cli(&["pack", &from, "-o", &to]).await?;
     ensure!(packed.status.success(), "pack: {packed:?}");
     let archive = String::from_utf8_lossy(&packed.stdout).trim().to_owned();
     let file = Path::new(&archive).file_name().context("its name")?.to_string_lossy().into_owned();
     lab.cloud.put_object(BUCKET, &file, fs::read(&archive)?).await.context("upload an archive")?;
-    let word = format!("s3://{BUCKET}/{file}\n");
-    lab.cloud.put_object(BUCKET, CHANNEL, word.into_bytes()).await.context("leave word of it")?;
+    let pointer = format!("s3://{BUCKET}/{file}\n");
+    lab.cloud.put_object(BUCKET, CHANNEL, pointer.into_bytes()).await.context("update the channel")?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s15_hosts_with_nothing_installed_become_a_fleet_by_userdata_alone() -> Result<()> {
+async fn bare_hosts_form_a_fleet_from_userdata() -> Result<()> {
     let channel = format!("channel = {{ url = \"s3://{BUCKET}/{CHANNEL}\", poll = \"2s\" }}\n");
     let layout = Layout::default();
-    let services = layout.services.into_iter().map(|web| Declared { more: channel.clone(), ..web }).collect();
+    let services = layout
+        .services
+        .into_iter()
+        .map(|web| ServiceConfig { extra_config: channel.clone(), ..web })
+        .collect();
     let layout = Layout { hosts: 0, services, store: Store::Directory, ..Layout::default() };
-    play_from_nothing(layout, by_cloud_init).await
+    run_unbooted(layout, by_cloud_init).await
 }
 
 async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
-    let sum = String::from_utf8(said(&mut Command::new("sha256sum"), &package)?).context("a sum")?;
+    let sum = String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("a sum")?;
     let config = configuration(lab);
     let sum = &sum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
@@ -166,17 +173,17 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
         "package.sh.tftpl",
         &[("config", &config), ("package_url", &url), ("package_sha256", sum)],
     )?;
-    let plain = said(&mut Command::new("gunzip"), &userdata)?;
-    ensure!(plain == expected.as_bytes(), "other tests fill the template in otherwise than Terraform");
+    let plain = pipe(&mut Command::new("gunzip"), &userdata)?;
+    ensure!(plain == expected.as_bytes(), "tests::userdata renders differently from Terraform");
 
     publish(lab, "release-1").await?;
     make_group(lab).await?;
     let began = Instant::now();
     for _ in 0..5 {
-        boot(lab, By::CloudInit, &userdata).await?;
+        boot(lab, UserdataRunner::CloudInit, &userdata).await?;
     }
-    // The package comes late: nobody may have given up.
-    says(lab, 0, AGAIN).await?;
+    // The package is published late, so hosts must keep retrying.
+    wait_for_console(lab, 0, RETRYING).await?;
     lab.cloud.put_object(BUCKET, "deployinator-0.1.0-x86_64.tar.gz", package).await?;
     completed(lab, "").await?;
     println!(
@@ -186,26 +193,26 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
 
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
-    let new = boot(lab, By::CloudInit, &userdata).await?;
+    let new = boot(lab, UserdataRunner::CloudInit, &userdata).await?;
     in_service(lab, new).await?;
     scale_in(lab, 0).await?;
-    let installed = times(lab, 1, "deployinator: fetches");
+    let installed = count_in_console(lab, 1, "deployinator: fetches");
     reboot(lab, 1).await?;
     // Its last stage is what would run userdata again.
     lab.wait("the end of cloud-init", async |lab: &Lab| {
-        Ok(typed(lab, 1, "systemctl", &["is-active", "cloud-final"]).is_ok())
+        Ok(run_on_host(lab, 1, "systemctl", &["is-active", "cloud-final"]).is_ok())
     })
     .await?;
     ensure!(
-        installed > 0 && times(lab, 1, "deployinator: fetches") == installed,
+        installed > 0 && count_in_console(lab, 1, "deployinator: fetches") == installed,
         "a reboot installs the package again"
     );
     completed(lab, "").await?;
-    traffic.end(lab, "userdata", 4, began.elapsed()).await?;
+    traffic.verify(lab, "userdata", 4, began.elapsed()).await?;
     upgrades::one_by_one(lab).await
 }
 
-/// What stands in for a finished NixOS system with our module.
+/// Publishes a stand-in for a prebuilt NixOS system with our module.
 fn system(lab: &Lab) -> Result<String> {
     let text = format!(
         r#"{{
@@ -232,13 +239,13 @@ pub(super) fn publish_system(lab: &Lab, text: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s15_nixos_hosts_switch_to_a_finished_system_though_the_cache_is_silent_at_first() -> Result<()> {
-    play_from_nothing(Layout { hosts: 0, ..Layout::default() }, by_amazon_init).await
+async fn nixos_hosts_switch_after_a_cache_outage() -> Result<()> {
+    run_unbooted(Layout { hosts: 0, ..Layout::default() }, by_amazon_init).await
 }
 
 async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
     let path = system(lab)?;
-    // Named by an object, as CI leaves it.
+    // An object names the system, in the format that CI writes.
     lab.cloud.put_object(BUCKET, "system", format!("[{{\"out\": \"{path}\"}}]").into_bytes()).await?;
     let variables = json!({
         "config": configuration(lab),
@@ -247,13 +254,13 @@ async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
         "trusted_public_keys": [lab.builder.public_key],
     });
     let userdata = rendered(lab, "nixos.sh.tftpl", "base64encode", &variables)?;
-    lab.cache.go_dark(true);
+    lab.cache.set_hanging(true);
     make_group(lab).await?;
     for _ in 0..3 {
-        boot(lab, By::AmazonInit, &userdata).await?;
+        boot(lab, UserdataRunner::AmazonInit, &userdata).await?;
     }
-    says(lab, 0, AGAIN).await?;
-    lab.cache.go_dark(false);
+    wait_for_console(lab, 0, RETRYING).await?;
+    lab.cache.set_hanging(false);
     lab.wait("a cluster of three", async |lab: &Lab| {
         let status = lab.status().await?;
         Ok(super::service(&status, WEB)?["hosts"].as_array().is_some_and(|hosts| hosts.len() == 3))
@@ -264,16 +271,16 @@ async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     reboot(lab, 0).await?;
-    says(lab, 0, THERE_ALREADY).await?;
+    wait_for_console(lab, 0, ALREADY_SET_UP).await?;
     completed(lab, "release-1").await?;
-    // What only the module's own file says.
+    // Only the module's own file sets this variable.
     let pids = lab.hosts[0].pids_of("demo-service --start-ms")?;
     let pid = pids.first().context("the service does not run")?;
     let environment = fs::read(format!("/proc/{pid}/environ")).context("read an environment")?;
     let zones = b"TZDIR=/etc/zoneinfo";
     ensure!(
         environment.split(|byte| *byte == 0).any(|variable| variable == zones),
-        "10-nixos.toml is not heeded"
+        "10-nixos.toml was ignored"
     );
-    traffic.end(lab, "userdata, NixOS", 2, began.elapsed()).await
+    traffic.verify(lab, "userdata, NixOS", 2, began.elapsed()).await
 }

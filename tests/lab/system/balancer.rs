@@ -7,7 +7,7 @@ use demo::load::{Load, LoadOptions};
 use tokio::process::{Child, Command};
 
 use super::{CHECK_INTERVAL, CHECK_PORT, MEMORY, SERVICE_PORT};
-use crate::net::{self, US};
+use crate::net::{self, LAB_ADDRESS};
 
 const PORT: u16 = 8000;
 const MAX_HOSTS: u8 = 4;
@@ -16,7 +16,7 @@ const MAX_HOSTS: u8 = 4;
 pub(super) fn start() -> Result<Child> {
     let mut text = format!(
         "global\n maxconn 200\n nbthread 1\n\
-         listen web\n bind {US}:{PORT}\n mode http\n balance roundrobin\n retries 0\n option http-server-close\n\
+         listen web\n bind {LAB_ADDRESS}:{PORT}\n mode http\n balance roundrobin\n retries 0\n option http-server-close\n\
          timeout connect 5s\n timeout client 30s\n timeout server 30s\n timeout check 5s\n\
          option httpchk GET /\n http-check send-state\n\
          default-server check port {CHECK_PORT} inter {CHECK_INTERVAL} fall 2 rise 2\n"
@@ -42,7 +42,7 @@ impl Traffic {
             long_workers: 3,
             upload_workers: 1,
             long_ms: 300..=800,
-            ..LoadOptions::new(SocketAddr::from((US, PORT)))
+            ..LoadOptions::new(SocketAddr::from((LAB_ADDRESS, PORT)))
         }))
     }
 

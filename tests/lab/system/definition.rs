@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{CHECK_INTERVAL, CHECK_PORT, FILES, SERVICE_PORT};
 use crate::{
     fleet::AGENT,
-    net::{self, US},
+    net::{self, LAB_ADDRESS},
 };
 
 pub(crate) const SETTINGS: &str = "etc/deployinator/10-nixos.toml";
@@ -180,7 +180,7 @@ fn settings(hosts: u8, ssh_key: &str) -> Value {
             "environment": { "DEMO_BIND": "0.0.0.0", "DEMO_DIE_ON_TERM": "1" },
             "probe": { "kind": "http", "timeout": "5s" },
             "balancer": {
-                "kind": "check", "port": CHECK_PORT, "interval": CHECK_INTERVAL, "fall": 2, "rise": 2, "from": [US],
+                "kind": "check", "port": CHECK_PORT, "interval": CHECK_INTERVAL, "fall": 2, "rise": 2, "from": [LAB_ADDRESS],
             },
         } },
     })

@@ -17,7 +17,8 @@ pub(crate) async fn change_overhead(fleet: &Fleet, service: &str) -> Result<f64>
     Ok(total / fleet.hosts.len() as f64)
 }
 
-/// The time from the grant of a failed trial until its host is back in service, and the part of it since the way back began.
+/// The time from the grant of a failed trial until its host is back in service, and the part of it since the way back
+/// began.
 pub(crate) async fn time_to_go_back(fleet: &Fleet, host: &Host) -> Result<(f64, f64)> {
     let (granted, settled) = last_change(fleet, "@system", host).await?;
     let old = host.trial().and_then(|trial| trial.plan.old).context("the old system")?;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     builder::NIX_CONFIG,
-    fleet::{AGENT, PATIENCE},
+    fleet::{AGENT, WAIT_TIMEOUT},
     net::{self, Net},
 };
 
@@ -39,7 +39,10 @@ pub(crate) struct Fleet {
 }
 
 /// Runs a scenario with a fleet that is not started yet. Shows the hosts' consoles if it fails.
-pub(crate) async fn play(size: u8, scenario: impl AsyncFnOnce(&mut Fleet) -> Result<()>) -> Result<()> {
+pub(crate) async fn run_scenario(
+    size: u8,
+    scenario: impl AsyncFnOnce(&mut Fleet) -> Result<()>,
+) -> Result<()> {
     // First, because it refuses to run outside the scenario's namespaces.
     let net = Net::new()?;
     let user = User::new(size).await?;
@@ -216,11 +219,11 @@ impl Fleet {
 
 /// Repeats `attempt` until it succeeds.
 pub(crate) async fn wait<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(300)).await,
-            result => return result.with_context(|| format!("waited {PATIENCE:?} for: {what}")),
+            result => return result.with_context(|| format!("waited {WAIT_TIMEOUT:?} for: {what}")),
         }
     }
 }

@@ -19,7 +19,7 @@ use super::{Definition, FILES, MEMORY, SHARED, definition::write_file};
 use crate::{
     builder::{Builder, NIX_CONFIG},
     cache::Cache,
-    net::{self, US},
+    net::{self, LAB_ADDRESS},
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(240);
@@ -40,7 +40,7 @@ impl User {
         let memory = Path::new(MEMORY);
         let user = Self {
             builder: Builder::new(memory)?,
-            cache: Cache::start(&memory.join("cache"), (US, 8092).into()).await?,
+            cache: Cache::start(&memory.join("cache"), (LAB_ADDRESS, 8092).into()).await?,
             home: memory.join("home"),
             programs: Programs::find()?.agent.parent().context("a folder")?.to_owned(),
             agents: (1..=hosts).map(|it| net::address(it).to_string()).collect::<Vec<_>>().join(","),

@@ -1,7 +1,7 @@
-//! `cargo lab`: fleets of hosts with networks, disks and processes of their own, on real Nix and a cloud that answers as AWS does.
+//! `cargo lab`: tests fleets of isolated hosts, with real Nix and a fake AWS.
 //!
-//! Each scenario is a test of the binary `lab`, and has namespaces of its own for its network, its processes and its mounts: whatever it
-//! starts ends with it, and nothing that it sends leaves it.
+//! Each scenario is a test of the binary `lab`, and runs in its own network, PID and mount namespaces. No process
+//! outlives it, and no traffic leaves it.
 
 mod cgroups;
 mod debian;
@@ -29,7 +29,7 @@ use crate::{
     verify::{Run, StepResult, Tier, seconds},
 };
 
-/// Scenarios whose hosts boot from what Terraform has made.
+/// Scenarios whose hosts boot from userdata rendered by Terraform.
 const USERDATA: &str = "userdata::";
 /// The scenario that needs Terraform's provider and Elixir.
 const NIXOS_EXAMPLE: &str = "nixos_example::";
@@ -39,11 +39,11 @@ const LIFECYCLE: &str = "lifecycle::";
 const WITH_CADDY: [&str; 6] = ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::", "small_fleets::"];
 /// The scenario whose hosts run Debian 13.
 const TUTORIAL: &str = "tutorial::";
-/// Longest time of a scenario; four times that with `--full`.
+/// The time limit of a scenario; four times that with `--full`.
 const LIMIT: Duration = Duration::from_secs(20 * 60);
-/// So many scenarios at the same time: most of their time passes in waiting, and two cores bear three.
+/// The default concurrency. Scenarios mostly wait, so two cores can run three.
 const JOBS: NonZeroUsize = NonZeroUsize::new(3).unwrap();
-/// What a line of figures begins with.
+/// The prefix of output lines with measurements.
 const FIGURES: &str = "figures: ";
 /// Gives a scenario its own namespaces.
 const UNSHARE: [&str; 11] = [
@@ -89,7 +89,7 @@ fn needs_terraform(scenario: &Test) -> bool {
     scenario.name.contains(USERDATA) || scenario.name.contains(NIXOS_EXAMPLE)
 }
 
-/// Which scenarios are run.
+/// The options of `cargo lab`.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Run only the scenarios with this in their name; can be given more than once.
@@ -98,16 +98,16 @@ pub(crate) struct Options {
     /// List the scenarios and run none.
     #[arg(long)]
     list: bool,
-    /// Run all of this so many times in a row.
+    /// Repeat the scenarios N times.
     #[arg(long, value_name = "N", default_value_t = 1)]
     times: u32,
-    /// Run so many scenarios at the same time; each has a network of its own.
+    /// Run N scenarios at the same time; each has a network of its own.
     #[arg(long, value_name = "N", default_value_t = JOBS)]
     jobs: NonZeroUsize,
     /// Make faults of AWS last for a minute instead of 5 s.
     #[arg(long)]
     full: bool,
-    /// Optimise all that runs, for figures; that takes another ten minutes to build.
+    /// Use release builds, for measurements; they take another ten minutes to build.
     #[arg(long)]
     optimised: bool,
     /// Show the output of the build.
@@ -115,7 +115,7 @@ pub(crate) struct Options {
     pub(crate) verbose: bool,
 }
 
-/// Runs the scenarios asked for, and says how each went, with its figures.
+/// Runs the selected scenarios, and prints their results and figures.
 pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
     if !options.list {
         prepare()?;
@@ -137,12 +137,12 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
         runner.environment.push(("LAB_FULL", "1".into()));
     }
     let scenarios = (0..options.times).flat_map(|_| scenarios.iter().copied()).collect();
-    Ok(play(shell, runner, scenarios)?.print())
+    Ok(run_scenarios(shell, runner, scenarios)?.print())
 }
 
-/// Sees to what a lab needs.
+/// Checks for root, and ensures that the lab's tools are installed.
 pub(crate) fn prepare() -> Result<()> {
-    ensure!(is_root(), "a lab makes network namespaces, which only root may: run this as root");
+    ensure!(is_root(), "the lab creates network namespaces: run this as root");
     setup::ensure("lab")
 }
 
@@ -157,7 +157,7 @@ pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> 
     scenarios.retain(|scenario| Area::of(scenario) == area);
     println!();
     build_programs(shell, "dev", &scenarios)?;
-    play(shell, runner(run), scenarios)
+    run_scenarios(shell, runner(run), scenarios)
 }
 
 /// Scenarios are not retried: one that ends early has not yet checked its requests and migrations.
@@ -173,7 +173,7 @@ fn runner(run: &Run) -> Runner {
     }
 }
 
-fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
+fn run_scenarios(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
     // These take longest, and would run alone at the end.
     scenarios.sort_by_key(|scenario| !(needs_terraform(scenario) || needs_caddy(scenario)));
     if scenarios.iter().any(|scenario| scenario.name.contains(LIFECYCLE)) {
@@ -234,6 +234,6 @@ fn build_programs(shell: &Shell, profile: &str, scenarios: &[Test]) -> Result<()
 
 /// Whether this runs as root.
 pub(crate) fn is_root() -> bool {
-    let said = Command::new("id").arg("-u").output();
-    said.is_ok_and(|said| said.stdout.trim_ascii() == b"0")
+    let output = Command::new("id").arg("-u").output();
+    output.is_ok_and(|output| output.stdout.trim_ascii() == b"0")
 }

@@ -3,14 +3,14 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::within;
+use tests::poll_until;
 
 use super::{SITE, install_recent_caddy};
 use crate::{
     https::{ACME, DOMAIN, Internet, ROOT_CERTIFICATE, release},
     net,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 /// `/text/TYPE` streams one line and stays open. Other paths answer with the visitor's address.
@@ -36,8 +36,8 @@ const LOGS: &str = "/var/log/caddy/deployinator-web";
 const RELOADS: &str = "journalctl --sync; journalctl -u caddy | grep -c '\"uri\":\"/load\"'";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s58_site_features_work_with_debians_caddy() -> Result<()> {
-    play(1, async |user: &mut Workstation| {
+async fn site_features_work_with_debians_caddy() -> Result<()> {
+    run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
         check_features(user).await?;
         caddy_restarts(user).await?;
@@ -53,8 +53,8 @@ async fn s58_site_features_work_with_debians_caddy() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s58_site_features_work_with_a_current_caddy() -> Result<()> {
-    play(1, async |user: &mut Workstation| {
+async fn site_features_work_with_a_current_caddy() -> Result<()> {
+    run_scenario(1, async |user: &mut Workstation| {
         let _internet = Internet::start(user, 0).await?;
         // Only the unit has this variable, so the check needs the environment of the running Caddy.
         let own = "http://blog.example.com {\n\tredir {$INVOCATION_ID}\n}\n";
@@ -101,21 +101,21 @@ async fn check_features(user: &Workstation) -> Result<()> {
     contains(&curl(user, &format!("https://www.{DOMAIN}/a?b"))?, &[" 308", &format!("location: {SITE}a?b")])?;
     contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
     let forged = || curl(user, &format!("{FORGED} {SITE}"));
-    contains(&forged()?, &[&format!("<{} None>", net::US), "content-encoding", "x-own: kept"])?;
+    contains(&forged()?, &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"])?;
     for kind in ["event-stream", "html"] {
         let first_line =
             async || curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"));
-        within("an open stream delivers its first line", first_line).await?;
+        poll_until("an open stream delivers its first line", first_line).await?;
     }
     log_has_no_credentials(user).await?;
     bad_directives_change_nothing(user, &site).await?;
 
-    user.setup(&format!("--trusted-proxy {}", net::US), 0).await?;
+    user.setup(&format!("--trusted-proxy {}", net::LAB_ADDRESS), 0).await?;
     contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
 
     user.setup("--disable redirect,compress,access-log,trusted-proxy,directives", 0).await?;
     let plain = curl(user, &format!("{FORGED} https://www.{DOMAIN}/"))?;
-    contains(&plain, &[&format!("<{} ", net::US)])?;
+    contains(&plain, &[&format!("<{} ", net::LAB_ADDRESS)])?;
     ensure!(!plain.contains("x-own") && !plain.contains("content-encoding"), "{plain}");
     user.shell(0, &format!("test ! -e {LOGS}"))?;
     contains(&user.over_ssh("hosts requests", 5).await?, &["--service web --access-log"])
@@ -155,7 +155,7 @@ async fn caddy_restarts(user: &Workstation) -> Result<()> {
     user.setup("h1", 0).await?;
     ensure!(user.shell(0, RELOADS)? == reloads, "Caddy was reloaded");
     user.shell(0, "kill -KILL $(systemctl show -p MainPID --value caddy)")?;
-    within("the site is back", async || curl(user, SITE).ok().filter(|it| it.contains("None>")))
+    poll_until("the site is back", async || curl(user, SITE).ok().filter(|it| it.contains("None>")))
         .await
         .map(drop)
 }

@@ -3,7 +3,7 @@
 use std::{fs, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use tests::within;
+use tests::poll_until;
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -12,9 +12,9 @@ use tokio::{
 use super::{SITE, install_recent_caddy};
 use crate::{
     https::{ACME, DOMAIN, Internet, point_to, point_to_addresses, release},
-    net::US,
+    net::LAB_ADDRESS,
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 /// Caddy renews after two thirds of this.
@@ -22,10 +22,10 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(45);
 const CADDYFILE: &str = "{\n\trenew_interval 2s\n\tlog default {\n\t\texclude http.handlers.reverse_proxy.health_checker.active\n\t}\n}\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s59_a_site_outlives_one_of_two_front_hosts() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
+    run_scenario(3, async |user: &mut Workstation| {
         let internet = Internet::with_lifetime(user, 0, CERTIFICATE_LIFETIME).await?;
-        point_to_addresses(user, &[US])?;
+        point_to_addresses(user, &[LAB_ADDRESS])?;
         install_recent_caddy(user, 1, CADDYFILE)?;
         let install = "dpkg --install repository/*.deb; cp Caddyfile /etc/caddy/; systemctl restart caddy";
         user.shell(0, &format!("cd '{}'; {install}", user.shared().display()))?;
@@ -48,15 +48,15 @@ async fn s59_a_site_outlives_one_of_two_front_hosts() -> Result<()> {
 
         user.hosts[0].switch_off();
         let is_noticed = async || user.cli("hosts list", 0).await.ok().filter(|text| text.contains("unreachable"));
-        within("h1 is unreachable", is_noticed).await?;
+        poll_until("h1 is unreachable", is_noticed).await?;
         let old_serial = serial(user)?;
         let visitors = internet.visitors();
         user.cli("push ./two", 0).await?;
-        let advice = within("status has advice", async || exclusion(&user.cli("status", 0).await.ok()?)).await?;
+        let advice = poll_until("status has advice", async || exclusion(&user.cli("status", 0).await.ok()?)).await?;
         user.cli(&format!("{advice} --yes"), 0).await?;
         user.cli("watch", 0).await?;
         ensure!(internet.get(SITE)? == "two 200");
-        within("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
+        poll_until("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
         visitors.check("a deploy and a renewal with a dead front host", 0)?;
         drop(visitors);
 
@@ -102,11 +102,11 @@ defaults
     timeout server 60s
     default-server check inter 500ms fall 2
 listen http
-    bind {US}:80
+    bind {LAB_ADDRESS}:80
     server h1 {h1}:80
     server h2 {h2}:80 backup
 listen https
-    bind {US}:443
+    bind {LAB_ADDRESS}:443
     server h1 {h1}:443
     server h2 {h2}:443
 "
@@ -116,6 +116,6 @@ listen https
     let mut command = Command::new("haproxy");
     command.args(["-db", "-q", "-f"]).arg(file).stdin(Stdio::null()).kill_on_drop(true);
     let balancer = command.spawn().context("start HAProxy")?;
-    within("HAProxy listens", async || TcpStream::connect((US, 80)).await.ok()).await?;
+    poll_until("HAProxy listens", async || TcpStream::connect((LAB_ADDRESS, 80)).await.ok()).await?;
     Ok(balancer)
 }

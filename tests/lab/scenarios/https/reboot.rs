@@ -3,13 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::within;
+use tests::poll_until;
 
 use super::manifest;
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const SERVICE_PID: &str = "pgrep -u web -f bin/serve";
@@ -34,8 +34,8 @@ systemctl daemon-reload
 systemctl enable --now postgresql";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s56_a_plain_reboot_fails_no_request() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn plain_reboot_fails_no_request() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let internet = Internet::start(user, 0).await?;
         user.setup(
             &format!("h1 h2 --service web --port 8080 --probe / --domain {DOMAIN} {ACME} --install"),
@@ -56,12 +56,12 @@ async fn s56_a_plain_reboot_fails_no_request() -> Result<()> {
             "cd /etc/systemd/system; test ! -e deployinatord.service.d; cp deployinatord.service /usr/local/",
         )?;
         let one_process = async || user.shell(1, SERVICE_PID).ok().filter(|pids| pids.lines().count() == 1);
-        let pid = within("the old release has stopped", one_process).await?;
+        let pid = poll_until("the old release has stopped", one_process).await?;
 
         let visitors = internet.visitors();
         old_units_get_the_shutdown_step(user).await?;
         user.shell(1, "for verb in restart stop start; do systemctl $verb deployinatord; done")?;
-        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
         reboot(user).await?;
         visitors.check("a reboot with an upgraded unit", 0)?;
@@ -74,7 +74,7 @@ async fn s56_a_plain_reboot_fails_no_request() -> Result<()> {
         user.shell(0, "systemctl stop deployinatord")?;
         reboot(user).await?;
         user.shell(0, "systemctl start deployinatord")?;
-        within("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
+        poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         visitors.check("a reboot without a majority", 0)
     })
     .await
@@ -98,11 +98,11 @@ async fn reboot(user: &mut Workstation) -> Result<()> {
     let address = user.hosts[1].address;
     // Caddy's checks use another port, so this is a visitor's connection.
     let has_visitor = format!("ss -Htn state established dst {address}:8180 | grep .");
-    within("h2 gets requests", async || user.shell(0, &has_visitor).ok()).await?;
+    poll_until("h2 gets requests", async || user.shell(0, &has_visitor).ok()).await?;
     user.hosts[1].reboot()?;
     let clients = user.shell(1, "cat /usr/local/clients; rm /usr/local/clients")?;
     ensure!(clients == "0\n", "the database stopped before the service");
-    within("h2 gets requests again", async || user.shell(0, &has_visitor).ok()).await?;
+    poll_until("h2 gets requests again", async || user.shell(0, &has_visitor).ok()).await?;
     let found = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
     contains(&found, &["TOKEN=survives-a-reboot", "photo"])
 }

@@ -3,13 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::{code_block, code_blocks, within};
+use tests::{code_block, code_blocks, poll_until};
 
 use super::install_docker;
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
     system::contains,
-    workstation::{Workstation, play},
+    workstation::{Workstation, run_scenario},
 };
 
 const PAGE: &str = include_str!("../../../../docs/guide/applications.md");
@@ -22,8 +22,8 @@ mkdir base/data
 docker import $PWD/base redis:7";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s57_a_second_application_is_added_and_removed_under_load() -> Result<()> {
-    play(2, async |user: &mut Workstation| {
+async fn second_application_is_added_and_removed_under_load() -> Result<()> {
+    run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 0).await?;
         write_projects(user).await?;
@@ -37,7 +37,8 @@ async fn s57_a_second_application_is_added_and_removed_under_load() -> Result<()
         let visitors = internet.visitors();
 
         user.follow(code_block(PAGE, "Add a second application")?, 0).await?;
-        within("the blog answers", async || internet.get(BLOG).ok().filter(|it| it == "blog 200")).await?;
+        poll_until("the blog answers", async || internet.get(BLOG).ok().filter(|it| it == "blog 200"))
+            .await?;
         user.follow(code_blocks(PAGE, "Add Redis on one host")[1], 0).await?;
         user.shell(0, "redis-cli set key cached-marker; redis-cli save")?;
         visitors.check("adding the blog and Redis", 1)?;

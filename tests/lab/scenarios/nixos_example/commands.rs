@@ -1,4 +1,5 @@
-//! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has its own AWS identity and home.
+//! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has its own AWS identity
+//! and home.
 
 use std::{
     env, fs,

@@ -13,7 +13,7 @@ use tokio::{task::JoinHandle, time::sleep};
 use super::terraform::Applied;
 use crate::{
     fleet::{Lab, instance},
-    machine::{By, FirstBoot, Make},
+    machine::{FirstBoot, MachineOptions, UserdataRunner},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,13 +90,16 @@ impl Group {
     }
 
     async fn launch(&self, lab: &mut Lab) -> Result<()> {
-        let make = Make {
+        let options = MachineOptions {
             systemd: Some(Programs::find()?),
-            first_boot: Some(FirstBoot { by: By::AmazonInit, userdata: self.userdata.clone().into_bytes() }),
+            first_boot: Some(FirstBoot {
+                by: UserdataRunner::AmazonInit,
+                userdata: self.userdata.clone().into_bytes(),
+            }),
             has_public_address: true,
-            ..Make::default()
+            ..MachineOptions::default()
         };
-        let host = lab.launch(make).await?;
+        let host = lab.launch(options).await?;
         let id = instance(lab.hosts[host].number);
         lab.cloud.set_tags(&id, &self.tags).await?;
         lab.cloud.scale_out(&id).await?;

@@ -22,7 +22,8 @@ pub(super) struct Applied {
 
 impl Applied {
     pub(super) async fn apply(lab: &Lab) -> Result<Self> {
-        // Terraform writes beside its configuration. The archive leaves out the state and variables of a user's own apply.
+        // Terraform writes beside its configuration. The archive leaves out the state and variables of a user's own
+        // apply.
         let copy = lab.dir().join("repository");
         fs::create_dir(&copy)?;
         let archive = "git ls-files -z terraform nixos | tar --create --null --files-from=-";

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{FAILING_UNIT, Failure};
-use crate::system::{Definition, Fleet, contains, play};
+use crate::system::{Definition, Fleet, contains, run_scenario};
 
 /// Pushes a system that must be refused for `reason` before any host drains.
 async fn is_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<()> {
@@ -17,8 +17,8 @@ async fn is_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s34_a_boot_loader_that_defeats_a_trial_is_refused_before_any_drain() -> Result<()> {
-    play(1, async |fleet| {
+async fn unsuitable_boot_loader_is_refused_before_any_drain() -> Result<()> {
+    run_scenario(1, async |fleet| {
         fleet.base = fleet.system().set("system.witnesses", 0).set("system.ssh", json!([]));
         fleet.start().await?;
         let grub = |options| fleet.system().file("grub-options", options);
@@ -45,8 +45,8 @@ async fn s34_a_boot_loader_that_defeats_a_trial_is_refused_before_any_drain() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
-    play(3, async |fleet| {
+async fn trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
+    run_scenario(3, async |fleet| {
         // The old system's checks refuse every switch, and must not block the way back.
         fleet.base = fleet.system().checking("exit 1");
         let image = fleet.start().await?;
@@ -58,11 +58,11 @@ async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
 
         let broken = system().unit("backup", FAILING_UNIT);
         Failure::new("after-switch", broken.clone(), "backup.service failed")
-            .goes_back_to(&image, fleet)
+            .reverts_to(&image, fleet)
             .await?;
         let after_boot =
             Failure::new("after-boot", broken.clone().kernel("2"), "backup.service failed after the boot");
-        Failure { boots: 2, ..after_boot }.goes_back_to(&image, fleet).await?;
+        Failure { boots: 2, ..after_boot }.reverts_to(&image, fleet).await?;
 
         // A unit that waits for its restart after a clean exit has not failed.
         let broken = broken.unit("poller", "[Service]\nExecStart=true\nRestart=always\nRestartSec=1h\n");

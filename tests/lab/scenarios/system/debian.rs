@@ -2,9 +2,10 @@
 
 use anyhow::{Result, ensure};
 
-use crate::system::{Definition, Fleet, SETTINGS, contains, play};
+use crate::system::{Definition, Fleet, SETTINGS, contains, run_scenario};
 
-/// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the agent's file.
+/// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the
+/// agent's file.
 fn write_release(fleet: &Fleet, name: &str, system: Definition, last: &str) -> Result<String> {
     let programs = fleet.user.programs.display();
     // The programs are moved into place, because systemd may start the agent at any time.
@@ -33,9 +34,9 @@ async fn has_applied(fleet: &Fleet, name: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s31_debian_hosts_change_their_agent_and_go_back_with_the_previous_apply() -> Result<()> {
+async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
     const NOTICE: &str = "no previous";
-    play(3, async |fleet| {
+    run_scenario(3, async |fleet| {
         fleet.start_debian().await?;
         let traffic = fleet.traffic();
         let failing = write_release(fleet, "failing", fleet.system(), "echo no such package; false")?;
@@ -80,8 +81,8 @@ while os.path.exists('/run/upgrading'): time.sleep(0.1)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s36_debian_hosts_wait_for_the_package_manager_and_notice_new_kernels() -> Result<()> {
-    play(3, async |fleet| {
+async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
+    run_scenario(3, async |fleet| {
         fleet.start_debian().await?;
         let traffic = fleet.traffic();
         let host = &fleet.hosts[0];

@@ -9,7 +9,7 @@ use tests::code_block;
 use super::{default_configuration, failures::FIREWALL, without_network};
 use crate::{
     net,
-    system::{Definition, Fleet, SHARED, contains, play},
+    system::{Definition, Fleet, SHARED, contains, run_scenario},
 };
 
 const REMOTE_SERVER: &str = include_str!("../../../../docs/examples/remote-nixos-server.md");
@@ -17,7 +17,8 @@ const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-chann
 const NIXOS_TEST_STEPS: &str = include_str!("../../../../nixos/test-releases.sh");
 const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
 
-/// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay short.
+/// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay
+/// short.
 async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
     fleet.user.write("page.nix", &module.replace("ssh-ed25519 AAAA…", &fleet.user.ssh_key()?))?;
     let evaluate = "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
@@ -40,8 +41,8 @@ fn edit_flake(fleet: &Fleet, label: &str, system: &Definition) -> Result<String>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Result<()> {
-    play(1, async |fleet| {
+async fn single_server_reverts_a_system_without_network() -> Result<()> {
+    run_scenario(1, async |fleet| {
         configure(fleet, code_block(REMOTE_SERVER, "Configure the server")?).await?;
         fleet.start().await?;
         let release = code_block(REMOTE_SERVER, "Release")?;
@@ -71,9 +72,9 @@ async fn s32_a_single_server_takes_back_a_system_that_cuts_its_network() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s33_droplets_follow_their_channel_and_refuse_a_default_configuration() -> Result<()> {
+async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
     const IDENTITY: &str = "cat /etc/machine-id /etc/ssh/*.pub /etc/deployinator/tls/tls.crt";
-    play(3, async |fleet| {
+    run_scenario(3, async |fleet| {
         let module = code_block(CHANNEL, "Configure the servers")?;
         configure(fleet, &module.replace("https://releases.example.com", &format!("file:{SHARED}"))).await?;
         fleet.base = fleet.system().file("etc/deployinator/droplets", &droplets_with_fake_doctl());
@@ -173,8 +174,8 @@ fn droplets_with_fake_doctl() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s37_the_releases_of_the_nixos_test_are_kept_and_undone() -> Result<()> {
-    play(3, async |fleet| {
+async fn releases_of_the_nixos_test_are_kept_and_undone() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let own = fleet.system().named("own");
         fleet.launch(&fleet.user.build("own-image", &own)?).await?;
         fleet.start().await?;

@@ -1,4 +1,4 @@
-//! Systems that a host takes back by itself.
+//! Systems that a host reverts by itself.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use model::system::trial::Stage;
 
 use super::{FAILING_UNIT, Failure, without_network};
-use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Fleet, SHARED, play};
+use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Fleet, SHARED, run_scenario};
 
 /// Drops only new inbound connections, so the host still reports to the leader.
 pub(super) const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
@@ -14,8 +14,8 @@ pub(super) const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\
     add rule ip lab input iifname eth0 tcp flags == syn drop'\n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s23_an_unreachable_host_goes_back() -> Result<()> {
-    play(3, async |fleet| {
+async fn unreachable_host_reverts() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
         // The old system's activation does not remove this route.
         let leftover = fleet.system().on_activation("ip route add blackhole 10.77.1.0/24");
@@ -26,7 +26,7 @@ async fn s23_an_unreachable_host_goes_back() -> Result<()> {
             Failure::new("no-sshd", fleet.system().without("sshd.service"), "Connection refused"),
             Failure { boots: 1, ..Failure::new("leftover-route", leftover, "not confirmed") },
         ] {
-            failure.goes_back_to(&image, fleet).await?;
+            failure.reverts_to(&image, fleet).await?;
         }
         second_host_fails(fleet, &image).await
     })
@@ -49,8 +49,8 @@ async fn second_host_fails(fleet: &Fleet, image: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s24_a_host_goes_back_after_a_failed_activation_agent_service_or_boot() -> Result<()> {
-    play(3, async |fleet| {
+async fn failed_activation_agent_service_or_boot_reverts() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
         let system = || fleet.system();
         let boot_loader = system().file("boot-loader-snippet", "echo no such disk; false");
@@ -74,7 +74,7 @@ async fn s24_a_host_goes_back_after_a_failed_activation_agent_service_or_boot() 
                 ..Failure::new("failed-after-boot", breaks_web.kernel("2"), "service web failed")
             },
         ] {
-            failure.goes_back_to(&image, fleet).await?;
+            failure.reverts_to(&image, fleet).await?;
         }
         Ok(())
     })

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::system::{Fleet, change_overhead, contains, play};
+use crate::system::{Fleet, change_overhead, contains, run_scenario};
 
 async fn print_overhead(fleet: &Fleet, what: &str, service: f64) -> Result<()> {
     let system = change_overhead(fleet, "@system").await?;
@@ -21,8 +21,8 @@ fn rebuild_by_hand(fleet: &Fleet, host: usize, system: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s25_a_good_system_is_switched_to_booted_rolled_back_and_given_to_a_new_host() -> Result<()> {
-    play(3, async |fleet| {
+async fn switch_boot_rollback_and_new_host_succeed() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
         fleet.set_policy("@system", "soak = \"0s\"").await?;
         let traffic = fleet.traffic();
@@ -63,8 +63,8 @@ async fn s25_a_good_system_is_switched_to_booted_rolled_back_and_given_to_a_new_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s26_services_from_nix_are_drained_only_for_reboots_and_drift_is_replaced() -> Result<()> {
-    play(3, async |fleet| {
+async fn only_reboots_drain_and_drift_is_replaced() -> Result<()> {
+    run_scenario(3, async |fleet| {
         fleet.base = fleet.system().set("store.kind", "nix").set("system.drain", "when_needed");
         let image = fleet.start().await?;
         let traffic = fleet.traffic();
@@ -98,8 +98,8 @@ async fn s26_services_from_nix_are_drained_only_for_reboots_and_drift_is_replace
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s27_a_signed_index_gives_each_host_its_own_system() -> Result<()> {
-    play(3, async |fleet| {
+async fn signed_index_gives_each_host_its_own_system() -> Result<()> {
+    run_scenario(3, async |fleet| {
         fleet.base = fleet
             .system()
             .set("system.signatures", json!({ "people": 1, "signers": "/etc/allowed_signers" }))

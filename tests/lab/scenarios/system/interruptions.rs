@@ -9,14 +9,14 @@ use serde_json::json;
 use super::without_network;
 use crate::{
     net,
-    system::{Fleet, SHARED, contains, play, wait},
+    system::{Fleet, SHARED, contains, run_scenario, wait},
 };
 
 const KILL_GUARD: &str = "systemctl kill --signal KILL --kill-who main deployinator-guard";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s29_a_trial_survives_a_killed_guard_and_a_power_cut_boots_the_old_system() -> Result<()> {
-    play(3, async |fleet| {
+async fn trial_survives_killed_guard_and_reverts_on_power_cut() -> Result<()> {
+    run_scenario(3, async |fleet| {
         fleet.start().await?;
         let traffic = fleet.traffic();
         let gate = format!("{SHARED}/continue");
@@ -52,7 +52,8 @@ async fn cut_power_during_soak(fleet: &mut Fleet, kernel: &'static str, old: &st
     fleet.user.cli(&format!("system push {path}"), 0).await?;
     let index = fleet.host_at(&path, Stage::Soaking).await?;
     let host = &mut fleet.hosts[index];
-    let has_requests = format!("ss -Htn state established '( sport = 8080 and dst {} )' | grep .", net::US);
+    let has_requests =
+        format!("ss -Htn state established '( sport = 8080 and dst {} )' | grep .", net::LAB_ADDRESS);
     wait("the host gets requests", async || host.shell(&has_requests)).await?;
     host.cut_power()?;
     host.power_on()?;
@@ -64,8 +65,8 @@ async fn cut_power_during_soak(fleet: &mut Fleet, kernel: &'static str, old: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s30_a_host_that_is_lost_on_trial_halts_the_rollout() -> Result<()> {
-    play(3, async |fleet| {
+async fn host_that_is_lost_on_trial_halts_the_rollout() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let inventory =
             json!({ "kind": "program", "command": ["cat", format!("{SHARED}/hosts")], "poll": "5s" });
         fleet.base = fleet.system().set("inventory", inventory);

@@ -30,7 +30,7 @@ impl Failure {
     }
 
     /// Pushes the system. One host must try it and return to `old`, without a failed request.
-    async fn goes_back_to(self, old: &str, fleet: &Fleet) -> Result<()> {
+    async fn reverts_to(self, old: &str, fleet: &Fleet) -> Result<()> {
         let check = async {
             let path = fleet.user.publish(self.label, &self.system)?;
             let all_boots = || fleet.boots().iter().sum::<usize>();

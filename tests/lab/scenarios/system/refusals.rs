@@ -4,11 +4,11 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::default_configuration;
-use crate::system::{contains, play};
+use crate::system::{contains, run_scenario};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s28_a_wrong_system_is_refused_before_any_drain() -> Result<()> {
-    play(3, async |fleet| {
+async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
+    run_scenario(3, async |fleet| {
         let image = fleet.start().await?;
         let traffic = fleet.traffic();
         let pids = fleet.service_pids()?;

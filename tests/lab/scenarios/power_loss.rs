@@ -1,4 +1,4 @@
-//! Hosts that lose their power in each step of a change, one after the other, and are switched on again.
+//! Hosts lose power in each step of a change, one after the other, and boot again.
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
@@ -7,35 +7,34 @@ use api::v1::{HostPhase, StatusRequest, StatusResponse};
 use demo::{programs::Programs, releases::Recipe};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{POLICY, begin_on, completed, play};
+use super::{POLICY, begin_on, completed, run_scenario};
 use crate::{
-    fleet::{Lab, PATIENCE, WEB, instance},
+    fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
     traffic::Traffic,
 };
 
-/// In these steps no request is sent to the host, and none is in flight: nobody misses it.
+/// In these steps, the host has no requests in flight and receives none.
 const OUT: [HostPhase; 3] = [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
 /// In these it may have requests.
 const IN: [HostPhase; 3] = [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
-/// Most rollouts until each step was seen: some are short.
+/// The maximum number of rollouts needed to observe every step, as some are short.
 const ROLLOUTS: usize = 3;
-/// Most requests that one loss may cost: what each of the 24 callers had on the host, and what they send there until two health checks,
-/// 100 ms apart, have failed. A balancer that goes on sending, or a failure on another host, comes to more.
-const MOST_LOST: u64 = 60;
-/// Longest wait for one agent's answer.
-const ANSWER: Duration = Duration::from_millis(500);
+/// The most requests that one power cut may fail: those of the 24 callers in flight, plus those sent until two health
+/// checks, 100 ms apart, have failed. A balancer that keeps sending, or a failure on another host, exceeds this.
+const MAX_FAILED_REQUESTS: u64 = 60;
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A host, and the step that it is in.
 type Hit = (usize, HostPhase);
 
-/// What the agents say, without a process in between: steps are short.
+/// Reads a fresh status over gRPC. The CLI would be too slow for short steps.
 async fn status(lab: &Lab) -> Result<StatusResponse> {
     for host in (0..lab.hosts.len()).filter(|host| lab.hosts[*host].is_on()) {
-        let asked = async {
+        let call = async {
             let mut client = lab.client(host).await?;
             anyhow::Ok(client.status(StatusRequest { service: None }).await?.into_inner())
         };
-        if let Ok(Ok(status)) = timeout(ANSWER, asked).await
+        if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, call).await
             && !status.stale
         {
             return Ok(status);
@@ -44,10 +43,10 @@ async fn status(lab: &Lab) -> Result<StatusResponse> {
     anyhow::bail!("no agent gives a fresh answer")
 }
 
-/// Waits for a host in one of these steps; nothing when the rollout is over before. Each host is hit once, and again only in the last step,
-/// as there are more steps than hosts.
+/// Waits for a host in one of these steps, or returns `None` if the rollout ends first. There are more steps than
+/// hosts, so a host may be chosen twice, but only for the last step.
 async fn next(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<Option<Hit>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = status(lab).await;
         ensure!(Instant::now() < deadline, "waited for one of {steps:?}: {status:?}");
@@ -69,8 +68,8 @@ async fn next(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<O
     }
 }
 
-/// Switches a host off, and says how many requests that cost until the balancer knew. Where it gets no requests it goes without a word to
-/// anybody; where it does, whoever waits for an answer hears of it, so that it is known what was lost.
+/// Cuts a host's power, and returns how many requests failed until the balancer noticed. A host without requests
+/// vanishes silently. Otherwise its connections are reset, so that the failures can be counted at once.
 async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traffic) -> Result<u64> {
     let before = traffic.failed();
     if OUT.contains(&step) {
@@ -84,7 +83,7 @@ async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traff
         Ok(!targets.iter().any(|target| target.id == name && serves(&target.state)))
     })
     .await?;
-    // Callers are told of what was on it when it went; from then on nothing more fails.
+    // Wait until the callers have seen all failures of requests that were in flight.
     let failed = RefCell::new(vec![traffic.failed()]);
     lab.wait("no more failures", async |_: &Lab| {
         sleep(Duration::from_millis(300)).await;
@@ -106,8 +105,8 @@ pub(super) fn slow(name: &str) -> Result<Recipe> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s03_hosts_that_lose_their_power_in_any_step_come_back_and_finish_it() -> Result<()> {
-    play(async |lab: &mut Lab| {
+async fn host_finishes_its_change_after_power_loss_in_any_step() -> Result<()> {
+    run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let mut steps: BTreeSet<HostPhase> = IN.into_iter().chain(OUT).collect();
@@ -120,7 +119,10 @@ async fn s03_hosts_that_lose_their_power_in_any_step_come_back_and_finish_it() -
                 let lost = lose_power(lab, host, step, &traffic).await?;
                 eprintln!("h{} lost its power while {step:?}: {lost} requests", lab.hosts[host].number);
                 ensure!(lost == 0 || IN.contains(&step), "{lost} requests failed while {step:?}");
-                ensure!(lost <= MOST_LOST, "{lost} requests failed while {step:?}: more than one host had");
+                ensure!(
+                    lost <= MAX_FAILED_REQUESTS,
+                    "{lost} requests failed while {step:?}: more than one host had"
+                );
                 allowed += lost;
                 lab.net.pull(lab.hosts[host].number, false)?;
                 lab.boot(host)?;
@@ -132,15 +134,15 @@ async fn s03_hosts_that_lose_their_power_in_any_step_come_back_and_finish_it() -
                 break;
             }
         }
-        ensure!(steps.is_empty(), "nobody was seen in {steps:?}");
-        let seen = traffic.seen(lab, "power lost in each step", began.elapsed()).await?;
-        let failed = seen.by_plane.failed + seen.by_haproxy.failed;
-        let reasons = (&seen.by_plane.reasons, &seen.by_haproxy.reasons);
+        ensure!(steps.is_empty(), "no host was observed in {steps:?}");
+        let seen = traffic.stop(lab, "power lost in each step", began.elapsed()).await?;
+        let failed = seen.by_fakeaws.failed + seen.by_haproxy.failed;
+        let reasons = (&seen.by_fakeaws.reasons, &seen.by_haproxy.reasons);
         ensure!(
             failed == allowed,
             "{failed} requests failed, {allowed} of them on hosts that lost their power: {reasons:?}"
         );
-        ensure!(lab.hosts.len() - 1 <= seen.least, "{} hosts were in service", seen.least);
+        ensure!(seen.min_in_service >= lab.hosts.len() - 1, "{} hosts were in service", seen.min_in_service);
         Ok(())
     })
     .await
