@@ -10,18 +10,18 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
-use tests::{OneDaemon, PATIENCE, Stage, answer, done, hold, policy, skipped, typed, web, within};
+use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, answer, run_ok, hold, policy, skipped, run_cli, web, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::timeout,
 };
 
-/// One host, not started, and keys of which all but eve's may sign. None without `ssh-keygen`.
-fn stage() -> Result<Option<Stage>> {
-    let stage = Stage::headless(1, "")?;
+/// One host that is not started yet, and three keys. Only ann and bob may sign. `None` without `ssh-keygen`.
+fn set_up() -> Result<Option<TestFleet>> {
+    let fixture = TestFleet::headless(1, "")?;
     for key in ["ann", "bob", "eve"] {
         let mut command = Command::new("ssh-keygen");
-        match command.args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(stage.dir()).status() {
+        match command.args(["-q", "-t", "ed25519", "-N", "", "-f", key]).current_dir(fixture.dir()).status() {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 skipped("this machine has no ssh-keygen");
                 return Ok(None);
@@ -29,16 +29,16 @@ fn stage() -> Result<Option<Stage>> {
             ended => ensure!(ended?.success(), "make a key"),
         }
     }
-    let public = |file| fs::read_to_string(stage.dir().join(file));
-    let signers = stage.dir().join("signers");
+    let public = |file| fs::read_to_string(fixture.dir().join(file));
+    let signers = fixture.dir().join("signers");
     fs::write(&signers, format!("ann {}bob {}", public("ann.pub")?, public("bob.pub")?))?;
     fs::set_permissions(signers, fs::Permissions::from_mode(0o644))?;
-    Ok(Some(stage))
+    Ok(Some(fixture))
 }
 
-fn require(stage: &Stage, host: usize) -> Result<OneDaemon> {
-    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[host].config);
-    let signers = stage.dir().join("signers");
+fn require_signatures(fixture: &TestFleet, host: usize) -> Result<AgentCommand> {
+    let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[host].config);
+    let signers = fixture.dir().join("signers");
     daemon.replace(
         "[service.web]",
         &format!("[service.web]\nsignatures = {{ people = 2, signers = {signers:?} }}"),
@@ -46,148 +46,148 @@ fn require(stage: &Stage, host: usize) -> Result<OneDaemon> {
     Ok(daemon)
 }
 
-fn sign(stage: &Stage, what: &str, key: &str) -> String {
-    format!("sign {what} --key {}", stage.dir().join(key).display())
+fn sign(fixture: &TestFleet, target: &str, key: &str) -> String {
+    format!("sign {target} --key {}", fixture.dir().join(key).display())
 }
 
-async fn waits(stage: &mut Stage, words: &str) -> Result<()> {
-    let says = |status: &v1::StatusResponse| {
+async fn wait_for_unsigned_hold(fixture: &mut TestFleet, words: &str) -> Result<()> {
+    let is_held = |status: &v1::StatusResponse| {
         hold(status, "unsigned").is_some_and(|hold| {
             hold.text.contains(words) && hold.ends_when.contains("`deployinator sign dir-")
         }) && web(status).is_some_and(|web| web.quarantine.is_empty())
     };
-    stage.fleet.wait_for(words, PATIENCE, says).await.map(drop)
+    fixture.fleet.wait_for(words, WAIT_TIMEOUT, is_held).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_waits_for_two_people_and_a_reboot_does_not() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
-    let mut daemon = require(&stage, 0)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
-    waits(&mut stage, "0 of 2 people signed").await?;
+async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
+    let mut daemon = require_signatures(&fixture, 0)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
+    wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
     let rollout = format!("r{} --yes", push.rollout);
-    let ip = stage.fleet.agents[0].address.ip();
+    let ip = fixture.fleet.agents[0].address.ip();
 
-    let (code, said) = typed(&stage, &[0], &sign(&stage, "--service web", "bob")).await?;
+    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, "--service web", "bob")).await?;
     assert!(
-        code == 64 && said.contains("cluster demo\n  service web\n  release dir-"),
-        "not confirmed: {said}"
+        code == 64 && output.contains("cluster demo\n  service web\n  release dir-"),
+        "not confirmed: {output}"
     );
-    let (code, said) = typed(&stage, &[0], &sign(&stage, &rollout, "eve")).await?;
-    assert!(code == 5 && said.contains("not among the signers"), "{said}");
-    let log = fs::read_to_string(&stage.fleet.agents[0].log)?;
+    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, &rollout, "eve")).await?;
+    assert!(code == 5 && output.contains("not among the signers"), "{output}");
+    let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     assert!(log.contains(r#""result":"refused: h1 does not accept the signature"#), "{log}");
-    done(&stage, &[0], &sign(&stage, &format!("{rollout} --content other"), "bob")).await?;
-    done(&stage, &[0], &sign(&stage, &rollout, "ann")).await?;
-    waits(&mut stage, "1 of 2 people signed (ann); a signature does not count: it is for other content")
+    run_ok(&fixture, &[0], &sign(&fixture, &format!("{rollout} --content other"), "bob")).await?;
+    run_ok(&fixture, &[0], &sign(&fixture, &rollout, "ann")).await?;
+    wait_for_unsigned_hold(&mut fixture, "1 of 2 people signed (ann); a signature does not count: it is for other content")
         .await?;
-    assert!(stage.migrations_of("release-1") == 0 && answer(ip).await.is_err());
+    assert!(fixture.migrations_of("release-1") == 0 && answer(ip).await.is_err());
 
-    done(&stage, &[0], &sign(&stage, &rollout, "bob")).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    assert_eq!(stage.migrations_of("release-1"), 1);
-    assert!(!daemon.checks().await?.said.contains("signature"));
-    daemon.environment.push(("PATH".into(), stage.dir().display().to_string()));
-    assert!(daemon.checks().await?.said.contains("run ssh-keygen"));
+    run_ok(&fixture, &[0], &sign(&fixture, &rollout, "bob")).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.migrations_of("release-1"), 1);
+    assert!(!daemon.check().await?.output.contains("signature"));
+    daemon.environment.push(("PATH".into(), fixture.dir().display().to_string()));
+    assert!(daemon.check().await?.output.contains("run ssh-keygen"));
 
-    fs::remove_file(stage.dir().join("signers"))?;
-    stage.reboot(0)?;
-    within("it serves again", async || answer(ip).await.ok()).await.map(drop)
+    fs::remove_file(fixture.dir().join("signers"))?;
+    fixture.reboot(0)?;
+    poll_until("the host serves again", async || answer(ip).await.ok()).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ssh-keygen"]
-async fn what_a_host_ran_before_counts_there_and_a_new_host_needs_signatures() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let first = stage.serve(&Recipe::good("release-1")).await?.release.unwrap_or_default().id;
-    stage.serve(&Recipe::good("release-2")).await?;
-    // Accepted, as this host has no signers yet: the new host has to see through it.
-    let what = format!("{first} --yes");
-    done(&stage, &[0], &sign(&stage, &what, "eve")).await?;
+async fn earlier_release_needs_signatures_only_on_new_host() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let first = fixture.serve(&Recipe::good("release-1")).await?.release.unwrap_or_default().id;
+    fixture.serve(&Recipe::good("release-2")).await?;
+    // This host has no signers yet, so it accepts eve's signature. The new host must reject it.
+    let target = format!("{first} --yes");
+    run_ok(&fixture, &[0], &sign(&fixture, &target, "eve")).await?;
 
-    let said = require(&stage, 0)?.checks().await?.said;
-    assert!(said.contains("a new host needs signatures"), "{said}");
-    stage.reboot(0)?;
-    stage.fleet.formed().await?;
-    done(&stage, &[0], "rollback --wait").await?;
+    let output = require_signatures(&fixture, 0)?.check().await?.output;
+    assert!(output.contains("a new host needs signatures"), "{output}");
+    fixture.reboot(0)?;
+    fixture.fleet.formed().await?;
+    run_ok(&fixture, &[0], "rollback --wait").await?;
 
-    done(&stage, &[0], &sign(&stage, &what, "ann")).await?;
-    let new = stage.fleet.add()?;
-    require(&stage, new)?;
-    stage.fleet.start(new)?;
-    waits(&mut stage, "h2 needs more signatures: 1 of 2 people signed (ann); a signature does not count")
+    run_ok(&fixture, &[0], &sign(&fixture, &target, "ann")).await?;
+    let new = fixture.fleet.add()?;
+    require_signatures(&fixture, new)?;
+    fixture.fleet.start(new)?;
+    wait_for_unsigned_hold(&mut fixture, "h2 needs more signatures: 1 of 2 people signed (ann); a signature does not count")
         .await?;
-    assert!(answer(stage.fleet.agents[new].address.ip()).await.is_err());
-    done(&stage, &[new], &sign(&stage, &what, "bob")).await?;
-    stage.all_on(&first).await.map(drop)
+    assert!(answer(fixture.fleet.agents[new].address.ip()).await.is_err());
+    run_ok(&fixture, &[new], &sign(&fixture, &target, "bob")).await?;
+    fixture.all_on(&first).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ssh-keygen"]
-async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_named() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
-    let public = |file| fs::read_to_string(stage.dir().join(file));
+async fn signer_counts_once_and_unprotected_host_is_listed() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
+    let public = |file| fs::read_to_string(fixture.dir().join(file));
     let laptop = public("ann.pub")?;
-    let desk = public("eve.pub")?;
-    fs::write(stage.dir().join("signers"), format!("ann@home {laptop}ann@work {laptop}ann@work {desk}"))?;
-    stage.fleet.add()?;
-    ensure!(require(&stage, 0)?.checks().await?.said.contains("lets only 1 sign"));
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    tests::says(&stage, "status", "h2: runs unsigned releases of web").await?;
-    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
-    waits(&mut stage, "0 of 2").await?;
+    let desktop = public("eve.pub")?;
+    fs::write(fixture.dir().join("signers"), format!("ann@home {laptop}ann@work {laptop}ann@work {desktop}"))?;
+    fixture.fleet.add()?;
+    ensure!(require_signatures(&fixture, 0)?.check().await?.output.contains("lets only 1 sign"));
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    tests::wait_for_output(&fixture, "status", "h2: runs unsigned releases of web").await?;
+    let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
+    wait_for_unsigned_hold(&mut fixture, "0 of 2").await?;
     for key in ["ann", "eve"] {
-        done(&stage, &[0], &sign(&stage, &format!("r{} --yes", push.rollout), key)).await?;
+        run_ok(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), key)).await?;
     }
-    waits(&mut stage, "ann@work is the same person as ann@home").await
+    wait_for_unsigned_hold(&mut fixture, "ann@work is the same person as ann@home").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ssh-keygen"]
-async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
+async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
     let mut protect = Command::new("ssh-keygen");
-    protect.args(["-p", "-a", "1", "-P", "", "-N", "open sesame", "-f", "ann"]).current_dir(stage.dir());
+    protect.args(["-p", "-a", "1", "-P", "", "-N", "open sesame", "-f", "ann"]).current_dir(fixture.dir());
     ensure!(protect.output()?.status.success());
-    require(&stage, 0)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
-    waits(&mut stage, "0 of 2 people signed").await?;
+    require_signatures(&fixture, 0)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
+    wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
 
     // util-linux's `script` provides the terminal.
-    let cli = stage.fleet.cli();
+    let cli = fixture.fleet.cli();
     let mut script = tokio::process::Command::new("script");
-    let typed = format!("\"$PROGRAM\" {}", sign(&stage, &format!("r{}", push.rollout), "ann"));
-    script.args(["-q", "-e", "-c", &typed, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
+    let command_line = format!("\"$PROGRAM\" {}", sign(&fixture, &format!("r{}", push.rollout), "ann"));
+    script.args(["-q", "-e", "-c", &command_line, "/dev/null"]).env_clear().env("PATH", env::var("PATH")?);
     script.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
-    script.env("SSH_ASKPASS", stage.dir().join("not-installed"));
+    script.env("SSH_ASKPASS", fixture.dir().join("not-installed"));
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("its pipes")?;
+    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("stdin and stdout")?;
     let mut screen = Vec::new();
     for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
         while !String::from_utf8_lossy(&screen).contains(prompt) {
-            let read = timeout(PATIENCE, output.read_buf(&mut screen)).await??;
+            let read = timeout(WAIT_TIMEOUT, output.read_buf(&mut screen)).await??;
             ensure!(read > 0, "no {prompt:?} in {}", String::from_utf8_lossy(&screen));
         }
         keys.write_all(reply.as_bytes()).await?;
     }
-    ensure!(timeout(PATIENCE, child.wait()).await??.success());
-    waits(&mut stage, "1 of 2 people signed (ann)").await
+    ensure!(timeout(WAIT_TIMEOUT, child.wait()).await??.success());
+    wait_for_unsigned_hold(&mut fixture, "1 of 2 people signed (ann)").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ssh-keygen"]
-async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
+async fn ssh_keygen_crash_is_reported() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
     // Like OpenSSH 8.7, it crashes where it would find the signer.
-    let bin = stage.dir().join("bin");
+    let bin = fixture.dir().join("bin");
     let path = env::var("PATH")?;
     let script = format!(
         "#!/bin/sh\nPATH='{path}' ssh-keygen \"$@\" || exit\n[ \"$2\" != find-principals ] || {{ ulimit -c 0; kill -SEGV $$; }}\n"
@@ -195,41 +195,41 @@ async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
     fs::create_dir(&bin)?;
     fs::write(bin.join("ssh-keygen"), script)?;
     fs::set_permissions(bin.join("ssh-keygen"), fs::Permissions::from_mode(0o755))?;
-    let mut daemon = require(&stage, 0)?;
+    let mut daemon = require_signatures(&fixture, 0)?;
     daemon.environment.push(("PATH".into(), format!("{}:{path}", bin.display())));
     let reason = "it was killed by signal 11; install OpenSSH 8.8 or later";
-    let said = daemon.checks().await?.said;
-    assert!(said.contains(reason), "{said}");
+    let output = daemon.check().await?.output;
+    assert!(output.contains(reason), "{output}");
 
-    stage.fleet.agents[0].environment.extend(daemon.environment);
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let push = stage.push(&stage.release(&Recipe::good("release-1"))?, policy()).await?;
-    waits(&mut stage, "0 of 2 people signed").await?;
-    let (code, said) = typed(&stage, &[0], &sign(&stage, &format!("r{} --yes", push.rollout), "ann")).await?;
-    assert!(code == 5 && said.contains(reason), "{said}");
+    fixture.fleet.agents[0].environment.extend(daemon.environment);
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
+    wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
+    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
+    assert!(code == 5 && output.contains(reason), "{output}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ssh-keygen"]
-async fn a_joint_push_does_not_migrate_until_each_service_has_its_signatures() -> Result<()> {
-    let Some(mut stage) = stage()? else { return Ok(()) };
-    require(&stage, 0)?
+async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
+    let Some(mut fixture) = set_up()? else { return Ok(()) };
+    require_signatures(&fixture, 0)?
         .replace("[service.web]", "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]")?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    let source = stage.release(&Recipe::good("one"))?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let source = fixture.release(&Recipe::good("one"))?;
     fs::copy("/bin/sleep", format!("{source}/bin/worker"))?;
-    done(&stage, &[0], &format!("push {source} --service worker --service web")).await?;
-    tests::says(&stage, "status worker", "web goes first").await?;
-    waits(&mut stage, "0 of 2 people signed").await?;
-    let status = stage.fleet.status_of(0).await?;
+    run_ok(&fixture, &[0], &format!("push {source} --service worker --service web")).await?;
+    tests::wait_for_output(&fixture, "status worker", "web goes first").await?;
+    wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
+    let status = fixture.fleet.status_of(0).await?;
     let rollout = web(&status).and_then(|web| web.active.as_ref()).context("a rollout")?.id;
     for key in ["ann", "bob"] {
-        assert_eq!(stage.migrations_of("one"), 0);
-        done(&stage, &[0], &sign(&stage, &format!("r{rollout} --service web --yes"), key)).await?;
+        assert_eq!(fixture.migrations_of("one"), 0);
+        run_ok(&fixture, &[0], &sign(&fixture, &format!("r{rollout} --service web --yes"), key)).await?;
     }
-    within("the migration has run", async || (stage.migrations_of("one") == 1).then_some(())).await
+    poll_until("the migration has run", async || (fixture.migrations_of("one") == 1).then_some(())).await
 }

@@ -4,35 +4,35 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
-use tests::{OneDaemon, Stage, answer_at, done, ends_with, says, service_pid, within};
+use tests::{AgentCommand, TestFleet, answer_at, run_ok, expect_exit, wait_for_output, service_pid, poll_until};
 
 const HEALTHY: &str = "probe = { kind = 'http', path = '/healthz' }";
 /// Passes only for the release whose variable and file agree.
 const OWN_PROBE: &str = "probe = { kind = 'command', command = ['sh', '-c', 'grep -qx $WHICH NAME'] }";
 const WORKER: &str = "[service.worker]\ncommand = ['sleep', '1000']";
 
-/// Starts hosts that set neither port nor probe. `extra` is added to the table of `web`, and the last host runs `worker` too.
-async fn start(mut stage: Stage, extra: &str) -> Result<Stage> {
-    for (number, agent) in stage.fleet.agents.iter().enumerate() {
-        let daemon = OneDaemon::new(stage.agent_program(), &agent.config);
+/// Starts hosts that set neither port nor probe. `extra` is added to `[service.web]`. The last host also runs `worker`.
+async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
+    for (number, agent) in fixture.fleet.agents.iter().enumerate() {
+        let daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
         daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
         daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", extra)?;
-        if number + 1 == stage.fleet.agents.len() {
+        if number + 1 == fixture.fleet.agents.len() {
             daemon.replace("[service.web]", "[service.worker]\n[service.web]")?;
         }
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    says(&stage, "status", "worker").await?;
-    stage.set_policy("").await?;
-    done(&stage, &[0], &format!("policy set {} worker", stage.dir().join("policy.toml").display())).await?;
-    Ok(stage)
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    wait_for_output(&fixture, "status", "worker").await?;
+    fixture.set_policy("").await?;
+    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display())).await?;
+    Ok(fixture)
 }
 
 /// A release without `bin/`, whose programs are named after it. `web` continues that service's table.
-fn release(stage: &Stage, name: &str, web: &str) -> Result<String> {
-    let source = stage.release(&Recipe::good(name))?;
+fn release(fixture: &TestFleet, name: &str, web: &str) -> Result<String> {
+    let source = fixture.release(&Recipe::good(name))?;
     let root = Path::new(&source);
     fs::rename(root.join("bin"), root.join(name))?;
     let manifest = format!(
@@ -43,74 +43,74 @@ fn release(stage: &Stage, name: &str, web: &str) -> Result<String> {
 }
 
 /// The id of the release that answers on this port of the first host.
-async fn served(stage: &Stage, port: u16) -> Result<String> {
-    let answer = within("the service answers", async || {
-        answer_at(stage.fleet.agents[0].address.ip(), port).await.ok()
+async fn served(fixture: &TestFleet, port: u16) -> Result<String> {
+    let answer = poll_until("the service answers", async || {
+        answer_at(fixture.fleet.agents[0].address.ip(), port).await.ok()
     })
     .await?;
     Ok(answer.split_whitespace().find(|word| word.contains("dir-")).context("a release id")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_port_and_probe_roll_out_survive_a_reboot_and_roll_back() -> Result<()> {
-    let mut stage = start(Stage::set(2).await?, "").await?;
-    let one = release(&stage, "one", &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
-    done(&stage, &[0], &format!("push {one} --wait")).await?;
-    let first = served(&stage, 8200).await?;
-    let load = stage.load()?;
+async fn port_and_probe_follow_rollout_reboot_and_rollback() -> Result<()> {
+    let mut fixture = start(TestFleet::new(2).await?, "").await?;
+    let one = release(&fixture, "one", &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
+    run_ok(&fixture, &[0], &format!("push {one} --wait")).await?;
+    let first = served(&fixture, 8200).await?;
+    let load = fixture.load()?;
     let two = release(
-        &stage,
+        &fixture,
         "two",
         &format!("port = 8300\ninstances = 2\n{OWN_PROBE}\n{WORKER}\n[service.clock]\ncommand = ['true']"),
     )?;
-    let preview = done(&stage, &[0], &format!("push {two} --dry-run")).await?;
+    let preview = run_ok(&fixture, &[0], &format!("push {two} --dry-run")).await?;
     assert!(
         preview.contains("port = 8300 (was 8200)") && preview.contains("setup HOST --service clock"),
         "{preview}"
     );
-    done(&stage, &[0], &format!("push {two} --wait")).await?;
-    let second = served(&stage, 8301).await?;
-    assert!(first != second && stage.migrations_of("two") == 1);
+    run_ok(&fixture, &[0], &format!("push {two} --wait")).await?;
+    let second = served(&fixture, 8301).await?;
+    assert!(first != second && fixture.migrations_of("two") == 1);
 
     // The release exits, so the host returns to the port and the probe of the last release.
-    let bad = release(&stage, "bad", &format!("port = 8400\n{HEALTHY}\n{WORKER}"))?;
+    let bad = release(&fixture, "bad", &format!("port = 8400\n{HEALTHY}\n{WORKER}"))?;
     fs::write(Path::new(&bad).join("bad/serve"), "#!/bin/sh\nexit 1\n")?;
-    ends_with(&stage, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
-    assert_eq!((served(&stage, 8301).await?, load.stop().await.failed), (second.clone(), 0));
+    expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
+    assert_eq!((served(&fixture, 8301).await?, load.stop().await.failed), (second.clone(), 0));
 
-    stage.reboot(0)?;
-    assert_eq!(served(&stage, 8301).await?, second);
-    stage.fleet.formed().await?;
-    done(&stage, &[1], "rollback --wait").await?;
-    assert_eq!(served(&stage, 8200).await?, first);
-    let worker = done(&stage, &[1], "run --service worker -- cat NAME").await?;
+    fixture.reboot(0)?;
+    assert_eq!(served(&fixture, 8301).await?, second);
+    fixture.fleet.formed().await?;
+    run_ok(&fixture, &[1], "rollback --wait").await?;
+    assert_eq!(served(&fixture, 8200).await?, first);
+    let worker = run_ok(&fixture, &[1], "run --service worker -- cat NAME").await?;
     assert_eq!(worker, "one\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn each_process_is_probed_as_its_own_release_says() -> Result<()> {
+async fn each_process_uses_its_own_releases_probe() -> Result<()> {
     for (host, web) in [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")] {
-        let stage = start(Stage::set(1).await?, host).await?;
+        let fixture = start(TestFleet::new(1).await?, host).await?;
         let push = async |name: &str, code| {
             // Only this release has the probe's program.
             let probe = format!("probe = {{ kind = 'command', command = ['{name}/probe'] }}");
-            let source = release(&stage, name, &format!("port = 8200\n{web}\n{probe}"))?;
+            let source = release(&fixture, name, &format!("port = 8200\n{web}\n{probe}"))?;
             let script = Path::new(&source).join(name).join("probe");
             fs::write(
                 &script,
                 format!("#!/bin/bash\n[ $WHICH = {name} ] && : < /dev/tcp/$DEMO_BIND/$PORT && exit {code}\n"),
             )?;
             fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
-            ends_with(&stage, &[], 0, &format!("push {source} --wait"), (code, "")).await
+            expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (code, "")).await
         };
-        stage.set_policy("deadlines.healthy = '6s'").await?;
+        fixture.set_policy("deadlines.healthy = '6s'").await?;
         push("one", 0).await?;
-        let load = stage.load()?;
+        let load = fixture.load()?;
         push("two", 0).await?;
         push("bad", 1).await?;
-        done(&stage, &[0], "rollback --wait").await?;
+        run_ok(&fixture, &[0], "rollback --wait").await?;
         assert_eq!(load.stop().await.failed, 0, "{host}{web}");
     }
     Ok(())
@@ -119,11 +119,11 @@ async fn each_process_is_probed_as_its_own_release_says() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
-    let stage = start(Stage::set(1).await?, "beside = 8210").await?;
-    let good = release(&stage, "good", &format!("port = 8200\n{HEALTHY}"))?;
-    done(&stage, &[0], &format!("push {good} --wait")).await?;
-    let agent = &stage.fleet.agents[0];
-    let pid = service_pid(&stage.fleet.agents[0])?;
+    let fixture = start(TestFleet::new(1).await?, "beside = 8210").await?;
+    let good = release(&fixture, "good", &format!("port = 8200\n{HEALTHY}"))?;
+    run_ok(&fixture, &[0], &format!("push {good} --wait")).await?;
+    let agent = &fixture.fleet.agents[0];
+    let pid = service_pid(&fixture.fleet.agents[0])?;
     let _taken = TcpListener::bind((agent.address.ip(), 8500))?;
     let worker_at = |port| format!("port = 8200\n{WORKER}\nport = {port}");
     for (number, (web, refusal)) in [
@@ -144,61 +144,61 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
     .into_iter()
     .enumerate()
     {
-        let source = release(&stage, &format!("bad{number}"), &web)?;
-        ends_with(&stage, &[], 0, &format!("push {source}"), (5, refusal)).await?;
+        let source = release(&fixture, &format!("bad{number}"), &web)?;
+        expect_exit(&fixture, &[], 0, &format!("push {source}"), (5, refusal)).await?;
     }
-    let missing = release(&stage, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
-    done(&stage, &[0], &format!("push {missing}")).await?;
-    says(&stage, "status", "no-such-program, which is not in the release or in PATH").await?;
-    assert_eq!((service_pid(agent)?, stage.migrations_of("missing")), (pid, 0));
+    let missing = release(&fixture, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
+    run_ok(&fixture, &[0], &format!("push {missing}")).await?;
+    wait_for_output(&fixture, "status", "no-such-program, which is not in the release or in PATH").await?;
+    assert_eq!((service_pid(agent)?, fixture.migrations_of("missing")), (pid, 0));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_wins_and_status_names_the_differences() -> Result<()> {
-    let stage = start(Stage::headless(2, "")?, "port = 8300").await?;
-    let one = release(&stage, "one", &format!("port = 8200\n{HEALTHY}"))?;
-    done(&stage, &[0], &format!("push {one} --wait")).await?;
-    served(&stage, 8300).await?;
-    says(&stage, "status", "overrides the release's settings of web: port.").await?;
-    let status = says(&stage, "status", "gives web other variables than h1 does").await?;
+async fn host_settings_override_release_and_are_reported() -> Result<()> {
+    let fixture = start(TestFleet::headless(2, "")?, "port = 8300").await?;
+    let one = release(&fixture, "one", &format!("port = 8200\n{HEALTHY}"))?;
+    run_ok(&fixture, &[0], &format!("push {one} --wait")).await?;
+    served(&fixture, 8300).await?;
+    wait_for_output(&fixture, "status", "overrides the release's settings of web: port.").await?;
+    let status = wait_for_output(&fixture, "status", "gives web other variables than h1 does").await?;
     assert!(!status.contains("DEMO_BIND"), "{status}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_writes_to_its_own_folders_only() -> Result<()> {
+async fn service_writes_to_its_own_folders_only() -> Result<()> {
     let is_root = rustix::process::geteuid().is_root();
-    let stage = start(Stage::headless(1, "")?, if is_root { "user = 'nobody'" } else { "" }).await?;
+    let fixture = start(TestFleet::headless(1, "")?, if is_root { "user = 'nobody'" } else { "" }).await?;
     let mut seen = Vec::new();
     for name in ["one", "two"] {
-        let source = release(&stage, name, "writable = ['tmp']\npersistent = ['public/uploads']")?;
+        let source = release(&fixture, name, "writable = ['tmp']\npersistent = ['public/uploads']")?;
         let home = if is_root { "~/file" } else { "" };
         let write = format!("#!/bin/sh\ntouch tmp/{name} public/uploads/{name} {home}\n");
         fs::write(Path::new(&source).join(name).join("migrate"), write)?;
         fs::write(Path::new(&source).join(name).join("serve"), "#!/bin/sh\nexec sleep 1000\n")?;
-        done(&stage, &[0], &format!("push {source} --wait")).await?;
+        run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
         seen.push(
-            done(&stage, &[0], "run --service web -- find tmp public/uploads/ -type f")
+            run_ok(&fixture, &[0], "run --service web -- find tmp public/uploads/ -type f")
                 .await?
                 .lines()
                 .count(),
         );
     }
     assert_eq!(seen, [2, 3]);
-    assert!(stage.fleet.agents[0].state.join("current/web/public/uploads/one").exists());
+    assert!(fixture.fleet.agents[0].state.join("current/web/public/uploads/one").exists());
     if is_root {
-        ends_with(&stage, &[], 0, "run --service web -- touch NAME", (1, "Permission denied")).await?;
+        expect_exit(&fixture, &[], 0, "run --service web -- touch NAME", (1, "Permission denied")).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source() -> Result<()> {
-    let staging = start(Stage::headless(2, "")?, "").await?;
-    let prod = start(Stage::headless(1, "")?, "").await?;
+async fn archives_upload_once_queue_and_promote() -> Result<()> {
+    let staging = start(TestFleet::headless(2, "")?, "").await?;
+    let prod = start(TestFleet::headless(1, "")?, "").await?;
     let gate = staging.dir().join("gate");
     for name in ["one", "two", "three"] {
         let source = release(&staging, name, &format!("port = 8200\n{HEALTHY}\n{WORKER}"))?;
@@ -206,88 +206,88 @@ async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source(
             Path::new(&source).join(name).join("migrate"),
             format!("#!/bin/sh\ntouch {gate:?}.ran\nuntil [ -e {gate:?} ]; do sleep 0.1; done\n"),
         )?;
-        done(&staging, &[0], &format!("pack {source} --to {source}.tar.zst")).await?;
-        let pushed = done(&staging, &[0], &format!("push {source}.tar.zst --git-rev {name}")).await;
+        run_ok(&staging, &[0], &format!("pack {source} --to {source}.tar.zst")).await?;
+        let pushed = run_ok(&staging, &[0], &format!("push {source}.tar.zst --git-rev {name}")).await;
         assert_eq!(pushed?.matches("uploaded").count(), 1);
-        within("the first migration runs", async || gate.with_extension("ran").exists().then_some(()))
+        poll_until("the first migration runs", async || gate.with_extension("ran").exists().then_some(()))
             .await?;
         fs::remove_dir_all(source)?;
     }
     let tls = staging.dir().join(demo::trust::PERSON);
     let add =
         format!("fleets add staging --agent {} --tls {}", staging.fleet.agents[0].address, tls.display());
-    done(&prod, &[0], &add).await?;
-    ends_with(&prod, &[], 0, "push --from-fleet staging", (5, "fleet staging: web has no completed release"))
+    run_ok(&prod, &[0], &add).await?;
+    expect_exit(&prod, &[], 0, "push --from-fleet staging", (5, "fleet staging: web has no completed release"))
         .await?;
     fs::write(&gate, "")?;
-    done(&staging, &[0], "watch web --release three").await?;
-    assert!(done(&staging, &[0], "history worker").await?.contains("superseded"));
-    done(&prod, &[0], "push --from-fleet staging --wait").await?;
+    run_ok(&staging, &[0], "watch web --release three").await?;
+    assert!(run_ok(&staging, &[0], "history worker").await?.contains("superseded"));
+    run_ok(&prod, &[0], "push --from-fleet staging --wait").await?;
     assert_eq!(served(&prod, 8200).await?, served(&staging, 8200).await?);
-    assert!(done(&prod, &[0], "history worker").await?.contains("three"));
+    assert!(run_ok(&prod, &[0], "history worker").await?.contains("three"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
-    let stage = start(Stage::set(1).await?, "").await?;
+    let fixture = start(TestFleet::new(1).await?, "").await?;
     let push = |name, worker| {
         anyhow::Ok(format!(
             "push {} --wait",
-            release(&stage, name, &format!("port = 8200\n{HEALTHY}\n{worker}"))?
+            release(&fixture, name, &format!("port = 8200\n{HEALTHY}\n{worker}"))?
         ))
     };
-    done(&stage, &[0], &push("one", "")?).await?;
-    let first = served(&stage, 8200).await?;
-    done(&stage, &[0], &push("two", WORKER)?).await?;
-    ends_with(&stage, &[], 0, "rollback --wait", (0, "worker has no earlier release")).await?;
-    assert_eq!(served(&stage, 8200).await?, first);
+    run_ok(&fixture, &[0], &push("one", "")?).await?;
+    let first = served(&fixture, 8200).await?;
+    run_ok(&fixture, &[0], &push("two", WORKER)?).await?;
+    expect_exit(&fixture, &[], 0, "rollback --wait", (0, "worker has no earlier release")).await?;
+    assert_eq!(served(&fixture, 8200).await?, first);
 
-    done(&stage, &[0], &push("three", WORKER)?).await?;
-    let third = served(&stage, 8200).await?;
+    run_ok(&fixture, &[0], &push("three", WORKER)?).await?;
+    let third = served(&fixture, 8200).await?;
     let without = push("four", "")?;
-    ends_with(
-        &stage,
+    expect_exit(
+        &fixture,
         &[],
         0,
         &format!("{without} --service web --service worker"),
         (5, "has no [service.worker]"),
     )
     .await?;
-    ends_with(&stage, &[], 0, &without, (0, "no longer defines worker")).await?;
-    done(&stage, &[0], "rollback --wait").await?;
-    assert_eq!(served(&stage, 8200).await?, third);
+    expect_exit(&fixture, &[], 0, &without, (0, "no longer defines worker")).await?;
+    run_ok(&fixture, &[0], "rollback --wait").await?;
+    assert_eq!(served(&fixture, 8200).await?, third);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_release_without_definitions_cannot_take_the_port_away() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?, "").await?;
-    done(&stage, &[0], &format!("push {} --wait", release(&stage, "one", "port = 8200")?)).await?;
-    let plain = format!("push {} web", stage.release(&Recipe::good("plain"))?);
-    ends_with(&stage, &[], 0, &plain, (5, "would lose the port 8200")).await.map(drop)
+async fn release_without_definitions_cannot_drop_port() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "one", "port = 8200")?)).await?;
+    let plain = format!("push {} web", fixture.release(&Recipe::good("plain"))?);
+    expect_exit(&fixture, &[], 0, &plain, (5, "would lose the port 8200")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_agent_refuses_a_bad_definition() -> Result<()> {
-    let stage = start(Stage::headless(2, "")?, "").await?;
-    let _taken = TcpListener::bind((stage.fleet.agents[1].address.ip(), 8500))?;
-    let worker = release(&stage, "worker", &format!("{WORKER}\nport = 8500"))?;
-    let web = release(&stage, "web", "port = 8500")?;
+    let fixture = start(TestFleet::headless(2, "")?, "").await?;
+    let _taken = TcpListener::bind((fixture.fleet.agents[1].address.ip(), 8500))?;
+    let worker = release(&fixture, "worker", &format!("{WORKER}\nport = 8500"))?;
+    let web = release(&fixture, "web", "port = 8500")?;
     let exclude = "hosts exclude h2 --service web --reason WHY";
     for agent in [0, 1] {
         for flag in ["", " --dry-run"] {
             let refusal =
                 "h2 cannot run this release: deployinator.toml: line 6: service.worker: port 8500 is taken";
-            ends_with(&stage, &[], agent, &format!("push {worker}{flag}"), (5, refusal)).await?;
-            ends_with(&stage, &[], agent, &format!("push {web}{flag}"), (5, exclude)).await?;
+            expect_exit(&fixture, &[], agent, &format!("push {worker}{flag}"), (5, refusal)).await?;
+            expect_exit(&fixture, &[], agent, &format!("push {web}{flag}"), (5, exclude)).await?;
         }
     }
-    assert!(stage.history_at(0).await?.is_empty());
-    done(&stage, &[0], &format!("{exclude} --yes")).await?;
-    done(&stage, &[1], &format!("push {web} --dry-run")).await?;
-    done(&stage, &[1], &format!("push {web} --wait")).await?;
+    assert!(fixture.history_at(0).await?.is_empty());
+    run_ok(&fixture, &[0], &format!("{exclude} --yes")).await?;
+    run_ok(&fixture, &[1], &format!("push {web} --dry-run")).await?;
+    run_ok(&fixture, &[1], &format!("push {web} --wait")).await?;
     Ok(())
 }

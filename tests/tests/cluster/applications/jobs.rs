@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tests::{OneDaemon, Stage, done, ends_with, goes_over, says, signal, within};
+use tests::{AgentCommand, TestFleet, run_ok, expect_exit, wait_for_new_cluster, wait_for_output, signal, poll_until};
 use tokio::time::{sleep, timeout};
 
 use crate::observability::notifications::receiver::Receiver;
@@ -20,26 +20,26 @@ const EVERY_MINUTE: &str = "schedule = '* * * * *'";
 /// Runs until the test creates the file `finish`.
 const WAIT: &str = "until [ -e $TEST_DIR/finish ]; do sleep 0.1; done";
 
-async fn start(mut stage: Stage) -> Result<Stage> {
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    let hosts = stage.fleet.agents.len();
-    within("all hosts vote", async || {
-        tests::show(&stage, 0).await.ok().filter(|it| it.voters.len() == hosts)
+async fn start(mut fixture: TestFleet) -> Result<TestFleet> {
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let hosts = fixture.fleet.agents.len();
+    poll_until("all hosts vote", async || {
+        tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == hosts)
     })
     .await?;
-    stage.set_policy("").await?;
-    Ok(stage)
+    fixture.set_policy("").await?;
+    Ok(fixture)
 }
 
 /// A release whose job `report` appends a line to the file `starts`, and then runs `script`.
-fn release(stage: &Stage, name: &str, keys: &str, script: &str) -> Result<String> {
-    let source = stage.release(&Recipe::good(name))?;
+fn release(fixture: &TestFleet, name: &str, keys: &str, script: &str) -> Result<String> {
+    let source = fixture.release(&Recipe::good(name))?;
     let manifest = format!(
         "version = 1\n[service.web]\nenvironment = {{ WHICH = '{name}', TEST_DIR = '{}' }}\n\
          [job.report]\ncommand = ['sh', 'job.sh']\n{keys}\n",
-        stage.dir().display()
+        fixture.dir().display()
     );
     fs::write(Path::new(&source).join("deployinator.toml"), manifest)?;
     let record = "echo $DEPLOYINATOR_SCHEDULED_AT $(cat NAME) $WHICH >> $TEST_DIR/starts";
@@ -47,107 +47,107 @@ fn release(stage: &Stage, name: &str, keys: &str, script: &str) -> Result<String
     Ok(source)
 }
 
-async fn deploy(stage: &Stage, name: &str, keys: &str, script: &str) -> Result<()> {
-    done(stage, &[0], &format!("push {} --wait", release(stage, name, keys, script)?)).await.map(drop)
+async fn deploy(fixture: &TestFleet, name: &str, keys: &str, script: &str) -> Result<()> {
+    run_ok(fixture, &[0], &format!("push {} --wait", release(fixture, name, keys, script)?)).await.map(drop)
 }
 
-fn starts(stage: &Stage) -> Vec<String> {
-    fs::read_to_string(stage.dir().join("starts")).unwrap_or_default().lines().map(str::to_owned).collect()
+fn starts(fixture: &TestFleet) -> Vec<String> {
+    fs::read_to_string(fixture.dir().join("starts")).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 /// Waits longer than `within`, because due times are a minute apart.
-async fn wait_for_starts(stage: &Stage, count: usize) -> Result<()> {
+async fn wait_for_starts(fixture: &TestFleet, count: usize) -> Result<()> {
     let started = async {
-        while starts(stage).len() < count {
+        while starts(fixture).len() < count {
             sleep(Duration::from_millis(50)).await;
         }
     };
     timeout(Duration::from_secs(100), started).await.with_context(|| format!("wait for start {count}"))
 }
 
-fn finish(stage: &Stage) -> Result<()> {
-    Ok(fs::write(stage.dir().join("finish"), "")?)
+fn finish(fixture: &TestFleet) -> Result<()> {
+    Ok(fs::write(fixture.dir().join("finish"), "")?)
 }
 
 /// Starts the job on a host, and returns the run's id.
-async fn detach(stage: &Stage, host: &str) -> Result<String> {
-    let before = starts(stage).len();
-    let output = done(stage, &[0], &format!("run --job report --detach --host {host}")).await?;
-    wait_for_starts(stage, before + 1).await?;
+async fn detach(fixture: &TestFleet, host: &str) -> Result<String> {
+    let before = starts(fixture).len();
+    let output = run_ok(fixture, &[0], &format!("run --job report --detach --host {host}")).await?;
+    wait_for_starts(fixture, before + 1).await?;
     Ok(output.lines().next().context("an id")?.to_owned())
 }
 
-fn runs_dir(stage: &Stage) -> PathBuf {
-    stage.fleet.agents[0].state.join("services/web/runs")
+fn runs_dir(fixture: &TestFleet) -> PathBuf {
+    fixture.fleet.agents[0].state.join("services/web/runs")
 }
 
 /// The first host's record of a run.
-fn record(stage: &Stage, run: &str) -> Option<Value> {
-    serde_json::from_slice(&fs::read(runs_dir(stage).join(run).join("run.json")).ok()?).ok()
+fn record(fixture: &TestFleet, run: &str) -> Option<Value> {
+    serde_json::from_slice(&fs::read(runs_dir(fixture).join(run).join("run.json")).ok()?).ok()
 }
 
 /// Waits until the fleet has the run's result, and checks that `status` describes it with `words`.
-async fn expect_result(stage: &Stage, run: &str, words: &str) -> Result<()> {
+async fn expect_result(fixture: &TestFleet, run: &str, words: &str) -> Result<()> {
     let has_result = |status: &api::v1::StatusResponse| {
         let job = tests::web(status).and_then(|web| web.jobs.first());
         job.is_some_and(|job| job.lock.is_none() && job.last.as_ref().is_some_and(|last| last.run == run))
     };
-    stage.wait_at(0, "the run has a result", has_result).await?;
-    ends_with(stage, &[], 0, "status", (0, words)).await.map(drop)
+    fixture.wait_at(0, "the run has a result", has_result).await?;
+    expect_exit(fixture, &[], 0, "status", (0, words)).await.map(drop)
 }
 
-fn configure(stage: &Stage, host: usize, old: &str, new: &str) -> Result<()> {
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[host].config).replace(old, new)
+fn configure(fixture: &TestFleet, host: usize, old: &str, new: &str) -> Result<()> {
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[host].config).replace(old, new)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_run_takes_the_lock_and_keeps_output() -> Result<()> {
-    let stage = Stage::headless(1, "")?;
-    configure(&stage, 0, "[service.web]", "[service.web]\nrun = false")?;
-    let stage = start(stage).await?;
-    deploy(&stage, "one", RARELY, &format!("{WAIT}; echo output of $DEPLOYINATOR_JOB")).await?;
-    let run = detach(&stage, "h1").await?;
-    ends_with(&stage, &[], 0, "run --job report", (5, "still running")).await?;
-    says(&stage, "locks list", "report").await?;
-    finish(&stage)?;
-    expect_result(&stage, &run, "succeeded").await?;
-    ends_with(&stage, &[], 0, &format!("runs logs {run}"), (0, "output of report")).await?;
-    ends_with(&stage, &[], 0, "run --job report", (0, "output of report")).await?;
-    assert_eq!(starts(&stage).len(), 2);
+    let fixture = TestFleet::headless(1, "")?;
+    configure(&fixture, 0, "[service.web]", "[service.web]\nrun = false")?;
+    let fixture = start(fixture).await?;
+    deploy(&fixture, "one", RARELY, &format!("{WAIT}; echo output of $DEPLOYINATOR_JOB")).await?;
+    let run = detach(&fixture, "h1").await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (5, "still running")).await?;
+    wait_for_output(&fixture, "locks list", "report").await?;
+    finish(&fixture)?;
+    expect_result(&fixture, &run, "succeeded").await?;
+    expect_exit(&fixture, &[], 0, &format!("runs logs {run}"), (0, "output of report")).await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (0, "output of report")).await?;
+    assert_eq!(starts(&fixture).len(), 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()> {
-    let mut stage = Stage::headless(3, "")?;
+    let mut fixture = TestFleet::headless(3, "")?;
     // The agents' next minute begins in 20 seconds.
     let second = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() % 60)?;
-    for agent in &mut stage.fleet.agents {
+    for agent in &mut fixture.fleet.agents {
         agent.environment.push(("DEPLOYINATOR_WRONG_CLOCK_MS".into(), ((40 - second) * 1000).to_string()));
     }
-    let mut stage = start(stage).await?;
-    deploy(&stage, "one", EVERY_MINUTE, WAIT).await?;
-    wait_for_starts(&stage, 1).await?;
+    let mut fixture = start(fixture).await?;
+    deploy(&fixture, "one", EVERY_MINUTE, WAIT).await?;
+    wait_for_starts(&fixture, 1).await?;
 
     // The first due time is running, and the second comes while the canary has the new release.
-    stage.set_policy("[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 1\nself_approval = true").await?;
-    let push = format!("push {} --until held", release(&stage, "two", EVERY_MINUTE, "")?);
-    ends_with(&stage, &[], 0, &push, (3, "review")).await?;
+    fixture.set_policy("[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 1\nself_approval = true").await?;
+    let push = format!("push {} --until held", release(&fixture, "two", EVERY_MINUTE, "")?);
+    expect_exit(&fixture, &[], 0, &push, (3, "review")).await?;
     for count in [1, 2] {
-        wait_for_starts(&stage, count).await?;
-        let leader = stage.leader().await?;
-        stage.fleet.kill(leader)?;
-        stage.another_leads(leader).await?;
-        finish(&stage)?;
-        stage.fleet.start(leader)?;
-        stage.fleet.formed().await?;
+        wait_for_starts(&fixture, count).await?;
+        let leader = fixture.leader().await?;
+        fixture.fleet.kill(leader)?;
+        fixture.wait_for_new_leader(leader).await?;
+        finish(&fixture)?;
+        fixture.fleet.start(leader)?;
+        fixture.fleet.formed().await?;
     }
-    let approve = format!("approve r{}", stage.held_by("gate_approval").await?.rollout());
-    done(&stage, &[0], &approve).await?;
-    wait_for_starts(&stage, 3).await?;
+    let approve = format!("approve r{}", fixture.wait_for_hold("gate_approval").await?.rollout());
+    run_ok(&fixture, &[0], &approve).await?;
+    wait_for_starts(&fixture, 3).await?;
 
-    let starts = starts(&stage);
+    let starts = starts(&fixture);
     let (times, releases): (Vec<_>, Vec<_>) =
         starts.iter().filter_map(|line| line.split_once(":00Z ")).unzip();
     assert_eq!(releases, ["one one", "one one", "two two"], "{starts:?}");
@@ -159,27 +159,27 @@ async fn job_runs_once_per_due_time_through_failover_and_rollout() -> Result<()>
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn timeout_holds_without_agent_or_keeper() -> Result<()> {
-    let mut stage = start(Stage::headless(1, "")?).await?;
-    deploy(&stage, "one", &format!("{RARELY}\ntimeout = '5s'"), "sleep 600 & wait").await?;
-    let run = detach(&stage, "h1").await?;
-    stage.fleet.kill(0)?;
+    let mut fixture = start(TestFleet::headless(1, "")?).await?;
+    deploy(&fixture, "one", &format!("{RARELY}\ntimeout = '5s'"), "sleep 600 & wait").await?;
+    let run = detach(&fixture, "h1").await?;
+    fixture.fleet.kill(0)?;
     let ended =
-        within("the job times out", async || record(&stage, &run).filter(|it| it["timed_out"] == true))
+        poll_until("the job times out", async || record(&fixture, &run).filter(|it| it["timed_out"] == true))
             .await?;
     assert!(ended["duration"]["secs"].as_u64() >= Some(5), "{ended}");
-    stage.fleet.start(0)?;
-    expect_result(&stage, &run, "timed out").await?;
+    fixture.fleet.start(0)?;
+    expect_result(&fixture, &run, "timed out").await?;
 
     // Only `sleep` survives, and no record names it.
-    let run = detach(&stage, "h1").await?;
-    let pid_of = |key: &str| Pid::from_raw(record(&stage, &run)?[key]["pid"].as_i64()?.try_into().ok()?);
-    let shell = within("the command is recorded", async || pid_of("process")).await?;
+    let run = detach(&fixture, "h1").await?;
+    let pid_of = |key: &str| Pid::from_raw(record(&fixture, &run)?[key]["pid"].as_i64()?.try_into().ok()?);
+    let shell = poll_until("the command is recorded", async || pid_of("process")).await?;
     let children = format!("/proc/{0}/task/{0}/children", shell.as_raw_nonzero());
     let child =
-        within("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty())).await?;
+        poll_until("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty())).await?;
     signal(pid_of("keeper").context("a keeper")?, Signal::KILL)?;
     signal(shell, Signal::KILL)?;
-    expect_result(&stage, &run, "timed out").await?;
+    expect_result(&fixture, &run, "timed out").await?;
     assert!(fs::read_link(format!("/proc/{}/exe", child.trim())).is_err());
     Ok(())
 }
@@ -188,15 +188,15 @@ async fn timeout_holds_without_agent_or_keeper() -> Result<()> {
 #[ignore = "slow"]
 async fn repeated_failure_notifies_once() -> Result<()> {
     let receiver = Receiver::up(|_, _| Some(200))?;
-    let stage = start(Stage::headless(1, &receiver.webhook("team"))?).await?;
-    deploy(&stage, "one", RARELY, "exit 7").await?;
+    let fixture = start(TestFleet::headless(1, &receiver.webhook("team"))?).await?;
+    deploy(&fixture, "one", RARELY, "exit 7").await?;
     for _ in 0..3 {
-        let run = detach(&stage, "h1").await?;
-        expect_result(&stage, &run, "exit code 7").await?;
+        let run = detach(&fixture, "h1").await?;
+        expect_result(&fixture, &run, "exit code 7").await?;
         receiver.gets("needs_person").await?;
     }
     // Messages arrive in order, so this one follows any about the job.
-    let pushed = stage.serve(&Recipe::good("two")).await?;
+    let pushed = fixture.serve(&Recipe::good("two")).await?;
     receiver.gets(&pushed.release.context("a release")?.id).await?;
     let messages = receiver.distinct();
     let failures = messages.iter().filter(|it| it["type"].to_string().contains("needs_person"));
@@ -207,84 +207,84 @@ async fn repeated_failure_notifies_once() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn hosts_opt_out_and_in() -> Result<()> {
-    let stage = Stage::headless(3, "")?;
+    let fixture = TestFleet::headless(3, "")?;
     for host in 0..3 {
-        configure(&stage, host, "[service.web]", "[service.web]\njobs = false")?;
+        configure(&fixture, host, "[service.web]", "[service.web]\njobs = false")?;
     }
-    let stage = start(stage).await?;
-    deploy(&stage, "one", RARELY, "echo ran on $DEPLOYINATOR_HOST").await?;
-    ends_with(&stage, &[], 0, "run --job report", (5, "jobs = false")).await?;
-    configure(&stage, 1, "jobs = false", "")?;
-    stage.fleet.signal(1, Signal::HUP)?;
-    says(&stage, "run --job report", "ran on h2").await?;
-    assert_eq!(starts(&stage).len(), 1);
+    let fixture = start(fixture).await?;
+    deploy(&fixture, "one", RARELY, "echo ran on $DEPLOYINATOR_HOST").await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (5, "jobs = false")).await?;
+    configure(&fixture, 1, "jobs = false", "")?;
+    fixture.fleet.signal(1, Signal::HUP)?;
+    wait_for_output(&fixture, "run --job report", "ran on h2").await?;
+    assert_eq!(starts(&fixture).len(), 1);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn lost_host_keeps_the_lock_until_break_or_reboot() -> Result<()> {
-    let mut stage = start(Stage::headless(3, "")?).await?;
-    deploy(&stage, "one", RARELY, WAIT).await?;
-    let run = detach(&stage, "h2").await?;
-    stage.reboot(1)?;
-    expect_result(&stage, &run, "rebooted").await?;
+    let mut fixture = start(TestFleet::headless(3, "")?).await?;
+    deploy(&fixture, "one", RARELY, WAIT).await?;
+    let run = detach(&fixture, "h2").await?;
+    fixture.reboot(1)?;
+    expect_result(&fixture, &run, "rebooted").await?;
 
-    detach(&stage, "h3").await?;
-    stage.power_off(2)?;
-    says(&stage, "status", "locks break").await?;
-    ends_with(&stage, &[], 0, "run --job report", (5, "still running on h3")).await?;
-    done(&stage, &[0], "locks break --job report --reason lost --yes").await?;
-    finish(&stage)?;
-    done(&stage, &[0], "run --job report").await?;
-    assert_eq!(starts(&stage).len(), 3);
+    detach(&fixture, "h3").await?;
+    fixture.power_off(2)?;
+    wait_for_output(&fixture, "status", "locks break").await?;
+    expect_exit(&fixture, &[], 0, "run --job report", (5, "still running on h3")).await?;
+    run_ok(&fixture, &[0], "locks break --job report --reason lost --yes").await?;
+    finish(&fixture)?;
+    run_ok(&fixture, &[0], "run --job report").await?;
+    assert_eq!(starts(&fixture).len(), 3);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn downtime_waits_for_running_job() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?).await?;
-    deploy(&stage, "one", RARELY, WAIT).await?;
-    let run = detach(&stage, "h1").await?;
-    let push = format!("push {} --downtime", release(&stage, "two", RARELY, "")?);
-    done(&stage, &[0], &push).await?;
-    says(&stage, "status", "the job report of web is running on h1").await?;
-    assert_eq!(stage.migrations_of("two"), 0);
-    done(&stage, &[0], &format!("runs stop {run}")).await?;
-    expect_result(&stage, &run, "stopped").await?;
-    within("the migration runs", async || (stage.migrations_of("two") == 1).then_some(())).await
+    let fixture = start(TestFleet::headless(1, "")?).await?;
+    deploy(&fixture, "one", RARELY, WAIT).await?;
+    let run = detach(&fixture, "h1").await?;
+    let push = format!("push {} --downtime", release(&fixture, "two", RARELY, "")?);
+    run_ok(&fixture, &[0], &push).await?;
+    wait_for_output(&fixture, "status", "the job report of web is running on h1").await?;
+    assert_eq!(fixture.migrations_of("two"), 0);
+    run_ok(&fixture, &[0], &format!("runs stop {run}")).await?;
+    expect_result(&fixture, &run, "stopped").await?;
+    poll_until("the migration runs", async || (fixture.migrations_of("two") == 1).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn frequent_job_evicts_only_its_own_runs() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?).await?;
-    deploy(&stage, "one", &format!("{RARELY}\n[job.often]\ncommand = ['true']\n{RARELY}"), "").await?;
-    let rare = detach(&stage, "h1").await?;
+    let fixture = start(TestFleet::headless(1, "")?).await?;
+    deploy(&fixture, "one", &format!("{RARELY}\n[job.often]\ncommand = ['true']\n{RARELY}"), "").await?;
+    let rare = detach(&fixture, "h1").await?;
     for _ in 0..35 {
-        done(&stage, &[0], "run --job often").await?;
+        run_ok(&fixture, &[0], "run --job often").await?;
     }
-    assert!(record(&stage, &rare).is_some());
+    assert!(record(&fixture, &rare).is_some());
     // Room is made before each start, so the last run comes on top of 32.
-    assert_eq!(fs::read_dir(runs_dir(&stage))?.count(), 1 + 33);
+    assert_eq!(fs::read_dir(runs_dir(&fixture))?.count(), 1 + 33);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn recovered_cluster_restores_the_lock() -> Result<()> {
-    let mut stage = start(Stage::headless(3, "")?).await?;
-    deploy(&stage, "one", RARELY, WAIT).await?;
-    let run = detach(&stage, "h1").await?;
-    let old = tests::show(&stage, 0).await?.cluster;
-    stage.fleet.lose(1)?;
-    stage.fleet.lose(2)?;
-    says(&stage, "cluster recover --lost h2 h3 --reason fire --yes", "was rebuilt on").await?;
-    goes_over(&stage, 0, &old).await?;
-    says(&stage, "run --job report --detach", "still running on h1").await?;
-    finish(&stage)?;
-    expect_result(&stage, &run, "succeeded").await?;
-    assert_eq!(starts(&stage).len(), 1);
+    let mut fixture = start(TestFleet::headless(3, "")?).await?;
+    deploy(&fixture, "one", RARELY, WAIT).await?;
+    let run = detach(&fixture, "h1").await?;
+    let old = tests::show(&fixture, 0).await?.cluster;
+    fixture.fleet.lose(1)?;
+    fixture.fleet.lose(2)?;
+    wait_for_output(&fixture, "cluster recover --lost h2 h3 --reason fire --yes", "was rebuilt on").await?;
+    wait_for_new_cluster(&fixture, 0, &old).await?;
+    wait_for_output(&fixture, "run --job report --detach", "still running on h1").await?;
+    finish(&fixture)?;
+    expect_result(&fixture, &run, "succeeded").await?;
+    assert_eq!(starts(&fixture).len(), 1);
     Ok(())
 }

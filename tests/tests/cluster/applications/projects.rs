@@ -4,50 +4,50 @@ use std::{fs, process::Stdio};
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
-use tests::{OneDaemon, Stage, done, says};
+use tests::{AgentCommand, TestFleet, run_ok, wait_for_output};
 use tokio::process::Command;
 
 const BOTH: &str = "[service.one]\ncommand = ['sleep', '1000']\n[service.two]\ncommand = ['sleep', '1000']";
 const POLICY: &str = "soak = '100ms'\n";
 
 /// One host with the services `one` and `two`, and with `web`, which is in no project.
-async fn start(release: Option<Released>) -> Result<Stage> {
-    let mut stage = Stage::headless(1, "")?;
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+async fn start(release: Option<Released>) -> Result<TestFleet> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[service.web]", "[service.one]\n[service.two]\n[service.web]")?;
-    stage.fleet.agents[0].program = release.map(Released::agent).transpose()?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
+    fixture.fleet.agents[0].program = release.map(Released::agent).transpose()?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
     let level = release.map_or(model::fleet::SUPPORTED_LEVEL, |release| release.level);
-    says(&stage, "cluster show", &format!("level {level}")).await?;
-    says(&stage, "status", "two").await?;
-    fs::write(stage.dir().join("quick.toml"), POLICY)?;
-    Ok(stage)
+    wait_for_output(&fixture, "cluster show", &format!("level {level}")).await?;
+    wait_for_output(&fixture, "status", "two").await?;
+    fs::write(fixture.dir().join("quick.toml"), POLICY)?;
+    Ok(fixture)
 }
 
 struct Project<'a> {
-    stage: &'a Stage,
+    fixture: &'a TestFleet,
     folder: &'static str,
 }
 
 impl<'a> Project<'a> {
-    fn new(stage: &'a Stage, folder: &'static str, keys: &str) -> Result<Self> {
-        let root = stage.dir().join(folder);
+    fn new(fixture: &'a TestFleet, folder: &'static str, keys: &str) -> Result<Self> {
+        let root = fixture.dir().join(folder);
         fs::create_dir(&root)?;
         fs::write(root.join("deployinator.toml"), format!("# {folder}\nversion = 1\n{keys}\n{BOTH}"))?;
-        Ok(Self { stage, folder })
+        Ok(Self { fixture, folder })
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::from(self.stage.fleet.cli());
-        command.current_dir(self.stage.dir().join(self.folder)).args(arguments.split(' '));
-        command.env("XDG_CONFIG_HOME", self.stage.dir()).env_remove("CI");
+        let mut command = Command::from(self.fixture.fleet.cli());
+        command.current_dir(self.fixture.dir().join(self.folder)).args(arguments.split(' '));
+        command.env("XDG_CONFIG_HOME", self.fixture.dir()).env_remove("CI");
         command.stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 
     async fn expect(&self, arguments: &str, code: i32, words: &[&str]) -> Result<String> {
-        let output = tokio::time::timeout(tests::PATIENCE, self.command(arguments).output()).await??;
+        let output = tokio::time::timeout(tests::WAIT_TIMEOUT, self.command(arguments).output()).await??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
             output.status.code() == Some(code) && words.iter().all(|word| text.contains(word)),
@@ -64,9 +64,9 @@ impl<'a> Project<'a> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_application_is_refused_until_renamed() -> Result<()> {
-    let stage = start(None).await?;
-    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
-    let wiki = Project::new(&stage, "wiki", "name = 'wiki'")?;
+    let fixture = start(None).await?;
+    let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
+    let wiki = Project::new(&fixture, "wiki", "name = 'wiki'")?;
     shop.deploy().await?;
     let refusal = ["one belongs to the application shop", "--service wiki-one", "--rename-from shop"];
     for command in [
@@ -84,7 +84,7 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
     ] {
         wiki.expect(command, 5, &refusal).await?;
     }
-    Project::new(&stage, "broken", "name = 'wiki'\noops")?.expect("restart one", 5, &refusal[..1]).await?;
+    Project::new(&fixture, "broken", "name = 'wiki'\noops")?.expect("restart one", 5, &refusal[..1]).await?;
     wiki.expect("push ../shop one --dry-run", 0, &[]).await?;
 
     wiki.expect("push . --rename-from shop --wait", 0, &[]).await?;
@@ -95,18 +95,18 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn first_name_asks_or_warns() -> Result<()> {
-    let stage = start(None).await?;
-    Project::new(&stage, "unnamed", "")?.deploy().await?;
-    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
-    let push = format!("push {}", stage.dir().join("shop").display());
-    assert_eq!(crate::applications::data::decline(&stage, &push, false).await?, Some(5));
+    let fixture = start(None).await?;
+    Project::new(&fixture, "unnamed", "")?.deploy().await?;
+    let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
+    let push = format!("push {}", fixture.dir().join("shop").display());
+    assert_eq!(crate::applications::data::decline(&fixture, &push, false).await?, Some(5));
     shop.expect("push .", 0, &["one has a release without an application name"]).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_use_the_projects_services() -> Result<()> {
-    let stage = start(None).await?;
-    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    let fixture = start(None).await?;
+    let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     shop.deploy().await?;
     shop.expect("restart --wait", 0, &[]).await?;
     let history = shop.expect("history", 0, &[" one ", " two "]).await?;
@@ -125,13 +125,13 @@ async fn commands_use_the_projects_services() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn named_service_prints_the_rest_of_its_push() -> Result<()> {
-    let stage = start(None).await?;
-    Project::new(&stage, "first", "")?.deploy().await?;
-    let project = Project::new(&stage, "second", "")?;
+    let fixture = start(None).await?;
+    Project::new(&fixture, "first", "")?.deploy().await?;
+    let project = Project::new(&fixture, "second", "")?;
     let gate = "[[gate]]\nname = 'review'\nat = 'start'\napprovals = 1\nself_approval = true";
-    fs::write(stage.dir().join("gated.toml"), format!("{POLICY}{gate}"))?;
+    fs::write(fixture.dir().join("gated.toml"), format!("{POLICY}{gate}"))?;
     project.expect("policy set ../gated.toml", 0, &["of one", "of two"]).await?;
-    done(&stage, &[0], "freeze --reason test").await?;
+    run_ok(&fixture, &[0], "freeze --reason test").await?;
     project.expect("push .", 0, &[]).await?;
     project.expect("abort", 0, &["all services of the push"]).await?;
     project.expect("push .", 0, &[]).await?;
@@ -154,8 +154,8 @@ async fn named_service_prints_the_rest_of_its_push() -> Result<()> {
 tests::for_each_release!(from level 4: older_fleet_names_the_new_key);
 
 async fn older_fleet_names_the_new_key(release: Released) -> Result<()> {
-    let stage = start(Some(release)).await?;
-    let shop = Project::new(&stage, "shop", "name = 'shop'")?;
+    let fixture = start(Some(release)).await?;
+    let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     for command in ["push .", "push . --no-upload", "push . --dry-run"] {
         shop.expect(command, 5, &["the key \"name\"", "upgrade all agents, or delete the key"]).await?;
     }

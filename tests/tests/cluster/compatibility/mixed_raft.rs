@@ -1,4 +1,4 @@
-//! Raft between today's agents and those of earlier releases with TLS, in both directions.
+//! Raft between the current agents and those of earlier releases with TLS, in both directions.
 //!
 //! Each test stops one of three voters, so that every quorum needs both releases.
 
@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use api::v1;
 use demo::{fleet::SERVICE, programs::Released, releases::Recipe};
-use tests::{OneDaemon, Stage, by, client, show, within};
+use tests::{AgentCommand, TestFleet, by, client, show, poll_until};
 use tokio::task::JoinSet;
 
 /// Agents take a snapshot every 1,000 entries and keep the last 500, so this many purge the start of the log.
@@ -29,53 +29,53 @@ struct Hosts {
 }
 
 /// Three old agents that run a service.
-async fn old_cluster(release: Released) -> Result<(Stage, Hosts)> {
-    let mut stage = Stage::set(3).await?;
+async fn old_cluster(release: Released) -> Result<(TestFleet, Hosts)> {
+    let mut fixture = TestFleet::new(3).await?;
     for number in 0..3 {
-        start(&mut stage, number, Version::Old(release))?;
+        start(&mut fixture, number, Version::Old(release))?;
     }
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    let leader = stage.leader().await?;
-    let follower = stage.other_than(&[leader])?;
-    let other = stage.other_than(&[leader, follower])?;
-    Ok((stage, Hosts { leader, follower, other }))
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let leader = fixture.leader().await?;
+    let follower = fixture.other_than(&[leader])?;
+    let other = fixture.other_than(&[leader, follower])?;
+    Ok((fixture, Hosts { leader, follower, other }))
 }
 
-fn start(stage: &mut Stage, number: usize, version: Version) -> Result<()> {
-    stage.fleet.agents[number].program = match version {
+fn start(fixture: &mut TestFleet, number: usize, version: Version) -> Result<()> {
+    fixture.fleet.agents[number].program = match version {
         Version::Old(release) => Some(release.agent()?),
         Version::New => None,
     };
-    stage.fleet.start(number)
+    fixture.fleet.start(number)
 }
 
 /// Restarts a follower as `version`, with election timeouts that outlast the test: it can lead only after a hand-over.
-async fn restart_without_elections(stage: &mut Stage, number: usize, version: Version) -> Result<()> {
-    stage.fleet.stop(number).await?;
-    disable_elections(stage, number)?;
-    start(stage, number, version)?;
-    stage.wait_at(number, "it follows again", |status| !status.stale).await.map(drop)
+async fn restart_without_elections(fixture: &mut TestFleet, number: usize, version: Version) -> Result<()> {
+    fixture.fleet.stop(number).await?;
+    disable_elections(fixture, number)?;
+    start(fixture, number, version)?;
+    fixture.wait_at(number, "the host follows again", |status| !status.stale).await.map(drop)
 }
 
-fn disable_elections(stage: &Stage, number: usize) -> Result<()> {
-    let config = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config);
+fn disable_elections(fixture: &TestFleet, number: usize) -> Result<()> {
+    let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
     config.replace("election_min = \"800ms\"", "election_min = \"9m\"")?;
     config.replace("election_max = \"1500ms\"", "election_max = \"10m\"")
 }
 
 /// Waits until a quorum confirms that this host leads.
-async fn leads(stage: &Stage, number: usize) -> Result<()> {
-    let host = &stage.fleet.agents[number].host;
+async fn wait_until_leader(fixture: &TestFleet, number: usize) -> Result<()> {
+    let host = &fixture.fleet.agents[number].host;
     let confirmed = |shown: &v1::ClusterShowResponse| !shown.stale && shown.leader.as_ref() == Some(host);
-    within(&format!("{host} leads"), async || show(stage, number).await.ok().filter(confirmed))
+    poll_until(&format!("{host} leads"), async || show(fixture, number).await.ok().filter(confirmed))
         .await
         .map(drop)
 }
 
 /// Commits at least `entries` log entries through one agent. Each adds an event.
-async fn commit(stage: &Stage, number: usize, entries: usize) -> Result<()> {
-    let agent = &stage.fleet.agents[number];
+async fn commit(fixture: &TestFleet, number: usize, entries: usize) -> Result<()> {
+    let agent = &fixture.fleet.agents[number];
     let request =
         v1::HostRequest { service: SERVICE.into(), host: agent.host.clone(), by: by("fill the log") };
     let mut callers = JoinSet::new();
@@ -93,110 +93,110 @@ async fn commit(stage: &Stage, number: usize, entries: usize) -> Result<()> {
 }
 
 /// Waits until the follower has every event that the leader has now. A voter lists events from its own replica.
-async fn catches_up(stage: &Stage, follower: usize, leader: usize) -> Result<()> {
+async fn wait_for_catch_up(fixture: &TestFleet, follower: usize, leader: usize) -> Result<()> {
     // Each release words the events in its own way, so only their identities are compared.
     let events = async |number| -> Result<Vec<_>> {
-        let events = stage.events_at(number).await?;
+        let events = fixture.events_at(number).await?;
         Ok(events.into_iter().map(|event| (event.cursor, event.at_ms, event.kind)).collect())
     };
     let expected = events(leader).await?;
     let has_all = async || events(follower).await.ok()?.starts_with(&expected).then_some(());
-    within("the follower catches up", has_all).await
+    poll_until("the follower catches up", has_all).await
 }
 
 /// Kills the leader, and has a `candidate` agent elected by the only other voter, which is a `voter` agent.
 ///
 /// Returns the hosts by their new roles. The killed one is `other`.
-async fn elected(release: Released, candidate: Version, voter: Version) -> Result<(Stage, Hosts)> {
-    let (mut stage, Hosts { leader, follower, other }) = old_cluster(release).await?;
-    stage.fleet.stop(follower).await?;
-    start(&mut stage, follower, candidate)?;
-    stage.wait_at(follower, "it follows again", |status| !status.stale).await?;
+async fn elected(release: Released, candidate: Version, voter: Version) -> Result<(TestFleet, Hosts)> {
+    let (mut fixture, Hosts { leader, follower, other }) = old_cluster(release).await?;
+    fixture.fleet.stop(follower).await?;
+    start(&mut fixture, follower, candidate)?;
+    fixture.wait_at(follower, "the host follows again", |status| !status.stale).await?;
     // The voter misses an entry, so it cannot win.
-    stage.fleet.stop(other).await?;
-    commit(&stage, leader, 1).await?;
-    stage.fleet.kill(leader)?;
-    start(&mut stage, other, voter)?;
-    leads(&stage, follower).await?;
-    Ok((stage, Hosts { leader: follower, follower: other, other: leader }))
+    fixture.fleet.stop(other).await?;
+    commit(&fixture, leader, 1).await?;
+    fixture.fleet.kill(leader)?;
+    start(&mut fixture, other, voter)?;
+    wait_until_leader(&fixture, follower).await?;
+    Ok((fixture, Hosts { leader: follower, follower: other, other: leader }))
 }
 
-async fn is_elected_replicates_and_sends_a_snapshot(
+async fn check_election_and_replication(
     release: Released,
     leading: Version,
     following: Version,
 ) -> Result<()> {
-    let (mut stage, Hosts { leader, follower, other }) = elected(release, leading, following).await?;
-    commit(&stage, leader, 1).await?;
-    catches_up(&stage, follower, leader).await?;
+    let (mut fixture, Hosts { leader, follower, other }) = elected(release, leading, following).await?;
+    commit(&fixture, leader, 1).await?;
+    wait_for_catch_up(&fixture, follower, leader).await?;
 
-    start(&mut stage, other, leading)?;
-    catches_up(&stage, other, leader).await?;
-    stage.fleet.stop(follower).await?;
-    commit(&stage, leader, ENTRIES_TO_PURGE).await?;
+    start(&mut fixture, other, leading)?;
+    wait_for_catch_up(&fixture, other, leader).await?;
+    fixture.fleet.stop(follower).await?;
+    commit(&fixture, leader, ENTRIES_TO_PURGE).await?;
     // A leader postpones the purge of entries that it is trying to send. Its successor has purged them as a follower.
-    stage.fleet.stop(leader).await?;
-    start(&mut stage, follower, following)?;
-    leads(&stage, other).await?;
-    commit(&stage, other, 1).await?;
-    catches_up(&stage, follower, other).await?;
+    fixture.fleet.stop(leader).await?;
+    start(&mut fixture, follower, following)?;
+    wait_until_leader(&fixture, other).await?;
+    commit(&fixture, other, 1).await?;
+    wait_for_catch_up(&fixture, follower, other).await?;
     // The API does not show how a follower caught up. The new agent, at either end, logs it.
     let (witness, line) = match leading {
         Version::New => (other, "sent a snapshot"),
         Version::Old(_) => (follower, "received a snapshot"),
     };
-    let log = &stage.fleet.agents[witness].log;
-    within(&format!("the log has {line:?}"), async || {
+    let log = &fixture.fleet.agents[witness].log;
+    poll_until(&format!("the log has {line:?}"), async || {
         fs::read_to_string(log).ok()?.contains(line).then_some(())
     })
     .await?;
 
     // The follower restarts from the snapshot that it received.
-    stage.fleet.stop(follower).await?;
-    start(&mut stage, follower, following)?;
-    stage.wait_at(follower, "a quorum is back", |status| !status.stale).await?;
-    catches_up(&stage, follower, other).await
+    fixture.fleet.stop(follower).await?;
+    start(&mut fixture, follower, following)?;
+    fixture.wait_at(follower, "a quorum is back", |status| !status.stale).await?;
+    wait_for_catch_up(&fixture, follower, other).await
 }
 
-async fn an_old_leader_is_elected_by_a_new_follower_and_sends_it_entries_and_a_snapshot(
+async fn old_leader_replicates_to_new_follower(
     release: Released,
 ) -> Result<()> {
-    is_elected_replicates_and_sends_a_snapshot(release, Version::Old(release), Version::New).await
+    check_election_and_replication(release, Version::Old(release), Version::New).await
 }
 
-async fn a_new_leader_is_elected_by_an_old_follower_and_sends_it_entries_and_a_snapshot(
+async fn new_leader_replicates_to_old_follower(
     release: Released,
 ) -> Result<()> {
-    is_elected_replicates_and_sends_a_snapshot(release, Version::New, Version::Old(release)).await
+    check_election_and_replication(release, Version::New, Version::Old(release)).await
 }
 
 /// The successor needs the vote of the leader that stops. That leader's lease is still valid, so it grants the vote
 /// only if it recognises the request as a hand-over.
-async fn leadership_is_handed_from_old_to_new_and_back_without_an_election_timeout(
+async fn handover_between_versions_needs_no_timeout(
     release: Released,
 ) -> Result<()> {
-    let (mut stage, Hosts { leader: first, follower: second, other: third }) = old_cluster(release).await?;
-    restart_without_elections(&mut stage, second, Version::New).await?;
-    restart_without_elections(&mut stage, third, Version::Old(release)).await?;
+    let (mut fixture, Hosts { leader: first, follower: second, other: third }) = old_cluster(release).await?;
+    restart_without_elections(&mut fixture, second, Version::New).await?;
+    restart_without_elections(&mut fixture, third, Version::Old(release)).await?;
 
-    stage.fleet.stop(third).await?;
-    commit(&stage, first, 1).await?;
-    stage.fleet.stop(first).await?;
-    start(&mut stage, third, Version::Old(release))?;
-    leads(&stage, second).await.context("from old to new")?;
+    fixture.fleet.stop(third).await?;
+    commit(&fixture, first, 1).await?;
+    fixture.fleet.stop(first).await?;
+    start(&mut fixture, third, Version::Old(release))?;
+    wait_until_leader(&fixture, second).await.context("from old to new")?;
 
-    commit(&stage, second, 1).await?;
-    stage.fleet.stop(second).await?;
-    disable_elections(&stage, first)?;
-    start(&mut stage, first, Version::Old(release))?;
-    leads(&stage, third).await.context("from new to old")?;
-    commit(&stage, third, 1).await?;
-    catches_up(&stage, first, third).await
+    commit(&fixture, second, 1).await?;
+    fixture.fleet.stop(second).await?;
+    disable_elections(&fixture, first)?;
+    start(&mut fixture, first, Version::Old(release))?;
+    wait_until_leader(&fixture, third).await.context("from new to old")?;
+    commit(&fixture, third, 1).await?;
+    wait_for_catch_up(&fixture, first, third).await
 }
 
 tests::for_each_release!(
     from level 2:
-    an_old_leader_is_elected_by_a_new_follower_and_sends_it_entries_and_a_snapshot,
-    a_new_leader_is_elected_by_an_old_follower_and_sends_it_entries_and_a_snapshot,
-    leadership_is_handed_from_old_to_new_and_back_without_an_election_timeout
+    old_leader_replicates_to_new_follower,
+    new_leader_replicates_to_old_follower,
+    handover_between_versions_needs_no_timeout
 );

@@ -1,4 +1,4 @@
-//! Today's programs open, continue and answer what each release left behind. The scripts in `tests/released` recorded it.
+//! Runs the current programs on the state that each release left behind. The scripts in `tests/released` recorded it.
 
 mod answers;
 mod application;
@@ -20,7 +20,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::programs::Released;
-use tests::{OneDaemon, Stage, done, for_each_recording, goes_over, show, web};
+use tests::{AgentCommand, TestFleet, run_ok, for_each_recording, wait_for_new_cluster, show, web};
 use tokio::{net::TcpListener, process::Command};
 
 /// Scripts that replace `ssh` and systemd.
@@ -32,25 +32,25 @@ const NO_AWS: [(&str, &str); 2] =
 const SERVED: &str = "dir-ea1b70c1607e7ffaab6798e683ddf939010430a1";
 
 for_each_recording!(
-    a_fleet_goes_on_and_answers_as_it_did,
-    a_backup_brings_its_fleet_back,
-    configurations_with_every_key_are_taken,
-    every_argument_is_understood
+    recorded_fleet_resumes_with_compatible_output,
+    recorded_backup_restores_the_fleet,
+    recorded_configurations_are_accepted,
+    recorded_arguments_are_accepted
 );
 
 fn recorded(release: Released, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released").join(release.commit).join(file)
 }
 
-async fn restored(release: Released, archive: &str, hosts: usize) -> Result<(TcpListener, Stage)> {
-    let mut stage = Stage::plaintext(hosts).await?;
-    let turn = recording::restore(&mut stage, &recorded(release, archive)).await?;
-    Ok((turn, stage))
+async fn restored(release: Released, archive: &str, hosts: usize) -> Result<(TcpListener, TestFleet)> {
+    let mut fixture = TestFleet::plaintext(hosts).await?;
+    let lock = recording::restore(&mut fixture, &recorded(release, archive)).await?;
+    Ok((lock, fixture))
 }
 
 /// Deletes the state directories of all hosts, including their read-only releases.
-async fn remove_state(stage: &Stage) -> Result<()> {
-    for agent in &stage.fleet.agents {
+async fn remove_state(fixture: &TestFleet) -> Result<()> {
+    for agent in &fixture.fleet.agents {
         let chmod = Command::new("chmod").args(["-R", "u+w"]).arg(&agent.state).status().await?;
         ensure!(chmod.success(), "make {} writable", agent.state.display());
         fs::remove_dir_all(&agent.state)?;
@@ -58,67 +58,67 @@ async fn remove_state(stage: &Stage) -> Result<()> {
     Ok(())
 }
 
-async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release, "fleet.tar.gz", 3).await?;
-    stage.fleet.start_all()?;
-    let status = stage.all_on(SERVED).await?;
+async fn recorded_fleet_resumes_with_compatible_output(release: Released) -> Result<()> {
+    let (_lock, mut fixture) = restored(release, "fleet.tar.gz", 3).await?;
+    fixture.fleet.start_all()?;
+    let status = fixture.all_on(SERVED).await?;
     let service = web(&status).context("the service")?;
     assert_eq!((service.quarantine.len(), service.migrations.len()), (2, 3));
     let outcomes: Vec<_> =
-        stage.history_at(0).await?.iter().map(|it| it.phase.clone().unwrap_or_default().outcome()).collect();
-    let done = v1::Outcome::Completed;
-    let back = v1::Outcome::RolledBack;
-    assert_eq!(outcomes, [v1::Outcome::FailedInMigration, done, back, done, done]);
+        fixture.history_at(0).await?.iter().map(|it| it.phase.clone().unwrap_or_default().outcome()).collect();
+    let completed = v1::Outcome::Completed;
+    let rolled_back = v1::Outcome::RolledBack;
+    assert_eq!(outcomes, [v1::Outcome::FailedInMigration, completed, rolled_back, completed, completed]);
 
-    // Among them pushes of what was quarantined, of what was migrated by the recorded release, and of something new.
-    answers::compare(&stage, &recorded(release, "answers.txt"), || stage.fleet.cli()).await?;
-    let runs = fs::read_to_string(stage.dir().join("runs"))?;
-    assert_eq!(runs, "run\n", "only what is new is migrated");
+    // The commands include pushes of a quarantined release, an already migrated one, and a new one.
+    answers::compare(&fixture, &recorded(release, "answers.txt"), || fixture.fleet.cli()).await?;
+    let runs = fs::read_to_string(fixture.dir().join("runs"))?;
+    assert_eq!(runs, "run\n", "only the new release should migrate");
     Ok(())
 }
 
-async fn a_backup_brings_its_fleet_back(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release, "fleet.tar.gz", 3).await?;
-    remove_state(&stage).await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let empty = show(&stage, 0).await?.cluster;
-    let file = stage.dir().join("fleet.backup").display().to_string();
+async fn recorded_backup_restores_the_fleet(release: Released) -> Result<()> {
+    let (_lock, mut fixture) = restored(release, "fleet.tar.gz", 3).await?;
+    remove_state(&fixture).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let empty = show(&fixture, 0).await?.cluster;
+    let file = fixture.dir().join("fleet.backup").display().to_string();
     let recover = format!("cluster recover --from {file} --lost h1 h2 h3 --reason fire --yes");
-    done(&stage, &[0, 1, 2], &recover).await?;
-    goes_over(&stage, 0, &empty).await?;
-    assert_eq!(stage.history_at(0).await?.len(), 5);
-    // The hosts have lost their releases, too, and where those came from.
-    let source = stage.dir().join("pushed/release-2").display().to_string();
-    done(&stage, &[0, 1, 2], &format!("push {source} --service web --wait")).await?;
-    stage.all_on(SERVED).await?;
-    ensure!(!stage.dir().join("runs").exists(), "what was migrated once is migrated again");
+    run_ok(&fixture, &[0, 1, 2], &recover).await?;
+    wait_for_new_cluster(&fixture, 0, &empty).await?;
+    assert_eq!(fixture.history_at(0).await?.len(), 5);
+    // The hosts have also lost their releases, and the original sources are gone.
+    let source = fixture.dir().join("pushed/release-2").display().to_string();
+    run_ok(&fixture, &[0, 1, 2], &format!("push {source} --service web --wait")).await?;
+    fixture.all_on(SERVED).await?;
+    ensure!(!fixture.dir().join("runs").exists(), "a completed migration ran again");
     Ok(())
 }
 
-async fn configurations_with_every_key_are_taken(release: Released) -> Result<()> {
-    let stage = Stage::headless(1, "")?;
-    // What this host or this build lacks for them is another matter.
+async fn recorded_configurations_are_accepted(release: Released) -> Result<()> {
+    let fixture = TestFleet::headless(1, "")?;
+    // Only parsing is checked: this host or build may lack features that the files use.
     for file in ["static.toml", "cloud.toml"] {
         let mut daemon =
-            OneDaemon::new(stage.agent_program(), &recorded(release, "configuration").join(file));
+            AgentCommand::new(fixture.agent_program(), &recorded(release, "configuration").join(file));
         daemon.environment = NO_AWS.map(|(name, value)| (name.into(), value.into())).into();
-        let ended = daemon.checks().await?;
-        let lacks_aws = ended.said.lines().all(|line| line.contains("this build has no AWS support"));
-        ensure!((ended.code != 64 || lacks_aws) && !ended.said.contains(&format!("{file}: ")), "{ended:?}");
+        let ended = daemon.check().await?;
+        let lacks_aws = ended.output.lines().all(|line| line.contains("this build has no AWS support"));
+        ensure!((ended.code != 64 || lacks_aws) && !ended.output.contains(&format!("{file}: ")), "{ended:?}");
     }
     Ok(())
 }
 
-async fn every_argument_is_understood(release: Released) -> Result<()> {
-    let stage = Stage::headless(1, "")?;
+async fn recorded_arguments_are_accepted(release: Released) -> Result<()> {
+    let fixture = TestFleet::headless(1, "")?;
     for line in fs::read_to_string(recorded(release, "arguments.txt"))?.lines() {
         let mut words = line.split(' ');
-        let program = stage.agent_program().with_file_name(words.next().context("a program")?);
-        // With the last one it says what there is, and does nothing: if it has understood all before.
+        let program = fixture.agent_program().with_file_name(words.next().context("a program")?);
+        // A trailing `--help` prevents any action, and succeeds only if all earlier arguments parse.
         let output = Command::new(program).args(words).arg("--help").stdin(Stdio::null()).output().await?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "`{line}`: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "`{line}`: {stderr}");
     }
     Ok(())
 }

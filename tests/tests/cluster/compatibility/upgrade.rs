@@ -1,7 +1,7 @@
-//! The fleet's own agents are replaced by those of a newer release, one after the other, while they work, and by the older ones again.
+//! Rolling upgrades and downgrades of the agents in a working fleet.
 //!
-//! The older ones are the programs of a release, built from its own commit. A newer one that brings a fleet level of its own is today's
-//! with a switch that only debug builds have: at that level an enrolment is told in each service too.
+//! Old agents are built from a release's commit. A future agent is simulated by a switch in debug builds that adds a
+//! fleet level. At that level, an enrolment also emits an event in each service.
 
 use std::fs;
 
@@ -15,25 +15,25 @@ use demo::{
 use model::fleet::SUPPORTED_LEVEL;
 use rustix::process::Pid;
 use tests::{
-    Stage, by, client, done, for_each_release, host, keeper_of, phase_of, policy, service_pid, within,
+    TestFleet, by, client, run_ok, for_each_release, host, keeper_of, phase_of, policy, service_pid, poll_until,
 };
 
-/// Which agent a host runs.
+/// The agent version that a host runs.
 #[derive(Clone, Copy)]
-enum Kind {
-    /// An earlier release's.
+enum Version {
+    /// An earlier release.
     Released(Released),
-    /// Today's.
-    Today,
-    /// One that supports a fleet level more.
+    /// The current sources.
+    Current,
+    /// The current sources, with support for one more fleet level.
     Next,
 }
 
-impl Kind {
+impl Version {
     fn level(self) -> u32 {
         match self {
             Self::Released(release) => release.level,
-            Self::Today => SUPPORTED_LEVEL,
+            Self::Current => SUPPORTED_LEVEL,
             Self::Next => SUPPORTED_LEVEL + 1,
         }
     }
@@ -41,7 +41,7 @@ impl Kind {
     fn install(self, agent: &mut Agent) -> Result<()> {
         agent.program = match self {
             Self::Released(release) => Some(release.agent()?),
-            Self::Today | Self::Next => None,
+            Self::Current | Self::Next => None,
         };
         let next = matches!(self, Self::Next).then(|| ("DEPLOYINATOR_NEXT_LEVEL".to_owned(), "1".to_owned()));
         agent.environment = next.into_iter().collect();
@@ -49,273 +49,273 @@ impl Kind {
     }
 }
 
-async fn show(stage: &Stage, number: usize) -> Result<v1::ClusterShowResponse> {
-    let mut client = client(stage.fleet.agents[number].address).await?;
+async fn show(fixture: &TestFleet, number: usize) -> Result<v1::ClusterShowResponse> {
+    let mut client = client(fixture.fleet.agents[number].address).await?;
     Ok(client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner())
 }
 
 /// A fleet of an earlier release's agents that runs release 1 everywhere, with TLS if they have it.
-async fn released(release: Released, hosts: usize) -> Result<(Stage, v1::PushResponse)> {
-    let mut stage =
-        if release.level < 2 { Stage::plaintext(hosts).await? } else { Stage::set(hosts).await? };
-    stage.fleet.agents.iter_mut().try_for_each(|agent| Kind::Released(release).install(agent))?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let first = stage.serve(&Recipe::good("release-1")).await?;
-    reaches_level(&stage, release.level).await?;
-    Ok((stage, first))
+async fn old_fleet(release: Released, hosts: usize) -> Result<(TestFleet, v1::PushResponse)> {
+    let mut fixture =
+        if release.level < 2 { TestFleet::plaintext(hosts).await? } else { TestFleet::new(hosts).await? };
+    fixture.fleet.agents.iter_mut().try_for_each(|agent| Version::Released(release).install(agent))?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let first = fixture.serve(&Recipe::good("release-1")).await?;
+    wait_for_level(&fixture, release.level).await?;
+    Ok((fixture, first))
 }
 
-async fn reaches_level(stage: &Stage, level: u32) -> Result<()> {
+async fn wait_for_level(fixture: &TestFleet, level: u32) -> Result<()> {
     let raised = |shown: &v1::ClusterShowResponse| shown.fleet_level == level;
-    within("the level is raised", async || show(stage, 0).await.ok().filter(raised)).await.map(drop)
+    poll_until("the level is raised", async || show(fixture, 0).await.ok().filter(raised)).await.map(drop)
 }
 
-/// Stops an agent, and starts another one in its place, as the system would. Waits until the fleet knows.
-async fn replace(stage: &mut Stage, number: usize, with: Kind) -> Result<()> {
-    stage.fleet.stop(number).await?;
-    with.install(&mut stage.fleet.agents[number])?;
-    stage.fleet.start(number)?;
-    is_back(stage, number, with.level()).await
+/// Restarts an agent as another version, and waits until the fleet sees it.
+async fn replace(fixture: &mut TestFleet, number: usize, version: Version) -> Result<()> {
+    fixture.fleet.stop(number).await?;
+    version.install(&mut fixture.fleet.agents[number])?;
+    fixture.fleet.start(number)?;
+    wait_for_agent(fixture, number, version.level()).await
 }
 
-async fn is_back(stage: &Stage, number: usize, level: u32) -> Result<()> {
-    let name = &stage.fleet.agents[number].host;
-    let what = format!("the fleet has heard of the new agent of {name}");
-    let known = within(&what, async || {
-        let shown = show(stage, number).await.ok().filter(|shown| !shown.stale)?;
-        let heard = |host: &v1::FleetHost| host.host == *name && host.level == level;
-        shown.hosts.iter().any(heard).then_some(())
+async fn wait_for_agent(fixture: &TestFleet, number: usize, level: u32) -> Result<()> {
+    let name = &fixture.fleet.agents[number].host;
+    let what = format!("the fleet sees the new agent of {name}");
+    let known = poll_until(&what, async || {
+        let shown = show(fixture, number).await.ok().filter(|shown| !shown.stale)?;
+        let has_level = |host: &v1::FleetHost| host.host == *name && host.level == level;
+        shown.hosts.iter().any(has_level).then_some(())
     });
     known.await
 }
 
-/// How often an enrolment was told in the service: never, as long as the newer behaviour is off.
-async fn told_in_service(stage: &Stage, number: usize) -> Result<usize> {
-    let events = stage.events_at(number).await?;
+/// Counts per-service enrolment events, which exist only at the next fleet level.
+async fn service_enrolments(fixture: &TestFleet, number: usize) -> Result<usize> {
+    let events = fixture.events_at(number).await?;
     Ok(events.iter().filter(|event| event.kind == "enrolled" && event.service.is_some()).count())
 }
 
-/// What runs on every host besides its agent.
-fn processes(stage: &Stage) -> Result<Vec<(Pid, u32)>> {
-    let of = |agent: &Agent| Ok((keeper_of(agent)?, service_pid(agent)?));
-    stage.fleet.agents.iter().map(of).collect()
+/// The pids of each host's keeper and service.
+fn processes(fixture: &TestFleet) -> Result<Vec<(Pid, u32)>> {
+    let pids_of = |agent: &Agent| Ok((keeper_of(agent)?, service_pid(agent)?));
+    fixture.fleet.agents.iter().map(pids_of).collect()
 }
 
-async fn rolls(stage: &mut Stage, push: &v1::PushResponse) -> Result<()> {
-    let ended = stage.watch(push).ended().await?;
-    ensure!(ended.exit_code == 0, "it ended with {ended:#?}");
-    stage.all_on(&push.release.as_ref().context("a release")?.id).await.map(drop)
+async fn finish_rollout(fixture: &mut TestFleet, push: &v1::PushResponse) -> Result<()> {
+    let ended = fixture.watch(push).ended().await?;
+    ensure!(ended.exit_code == 0, "unexpected result: {ended:#?}");
+    fixture.all_on(&push.release.as_ref().context("a release")?.id).await.map(drop)
 }
 
-/// Takes a host out of service in order, does something to its agent, and takes it in again.
-async fn drained_and_upgraded(stage: &mut Stage, number: usize) -> Result<()> {
-    let name = stage.fleet.agents[number].host.clone();
-    let other = stage.other_than(&[number])?;
-    let ask =
+/// Drains a host, upgrades its agent, and admits it again.
+async fn drain_and_upgrade(fixture: &mut TestFleet, number: usize) -> Result<()> {
+    let name = fixture.fleet.agents[number].host.clone();
+    let other = fixture.other_than(&[number])?;
+    let request =
         || v1::HostRequest { service: SERVICE.into(), host: name.clone(), by: by("its agent is replaced") };
-    client(stage.fleet.agents[other].address).await?.drain_host(ask()).await?;
+    client(fixture.fleet.agents[other].address).await?.drain_host(request()).await?;
     let parked = |status: &v1::StatusResponse| phase_of(status, &name) == v1::HostPhase::Parked;
-    stage.wait_at(other, &format!("{name} is out of service"), parked).await?;
-    replace(stage, number, Kind::Next).await?;
-    client(stage.fleet.agents[number].address).await?.admit_host(ask()).await?;
+    fixture.wait_at(other, &format!("{name} is out of service"), parked).await?;
+    replace(fixture, number, Version::Next).await?;
+    client(fixture.fleet.agents[number].address).await?.admit_host(request()).await?;
     let serves = |status: &v1::StatusResponse| {
         host(status, &name)
             .is_some_and(|host| host.change.is_none() && host.availability() == v1::Availability::In)
     };
-    stage.wait_at(other, &format!("{name} is in service again"), serves).await.map(drop)
+    fixture.wait_at(other, &format!("{name} is in service again"), serves).await.map(drop)
 }
 
-/// Starts the older agent on a host, and waits until it has ended by itself. Returns what it wrote.
-async fn old_one_ends(stage: &mut Stage, number: usize, release: Released) -> Result<String> {
-    let log = stage.fleet.agents[number].log.clone();
+/// Starts the old agent on a host, and waits for it to fail. Returns its log output.
+async fn run_outdated_agent(fixture: &mut TestFleet, number: usize, release: Released) -> Result<String> {
+    let log = fixture.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
-    Kind::Released(release).install(&mut stage.fleet.agents[number])?;
-    stage.fleet.start(number)?;
-    let status = within("the older agent ends", async || stage.fleet.take_ended(number)).await?;
-    ensure!(!status.success(), "it ended with {status}");
+    Version::Released(release).install(&mut fixture.fleet.agents[number])?;
+    fixture.fleet.start(number)?;
+    let status = poll_until("the older agent ends", async || fixture.fleet.take_ended(number)).await?;
+    ensure!(!status.success(), "unexpected result: {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
 
-async fn agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it(
+async fn fleet_level_rises_after_the_last_upgrade(
     release: Released,
 ) -> Result<()> {
-    let (mut stage, _) = released(release, 5).await?;
-    let load = stage.load()?;
-    let before = processes(&stage)?;
-    replace(&mut stage, 0, Kind::Next).await?;
-    assert_eq!(processes(&stage)?, before, "an agent that is replaced disturbs nothing");
+    let (mut fixture, _) = old_fleet(release, 5).await?;
+    let load = fixture.load()?;
+    let before = processes(&fixture)?;
+    replace(&mut fixture, 0, Version::Next).await?;
+    assert_eq!(processes(&fixture)?, before, "replacing an agent must not restart other processes");
 
-    // In the middle of a rollout, the host that is just changing: the newer agent goes on with its step, and with the older one's keeper.
+    // Upgrade the host that is being updated. The new agent resumes the step with the old agent's keeper.
     let slow = Recipe { start_ms: 1200, ..Recipe::good("release-2") };
-    let push = stage.push(&stage.release(&slow)?, policy()).await?;
-    let mut watch = stage.watch(&push);
+    let push = fixture.push(&fixture.release(&slow)?, policy()).await?;
+    let mut watch = fixture.watch(&push);
     let holder = watch.until_phase(v1::HostPhase::Probing).await?;
-    let second = stage.number(&holder)?;
-    replace(&mut stage, if second == 0 { 1 } else { second }, Kind::Next).await?;
-    rolls(&mut stage, &push).await?;
+    let second = fixture.number(&holder)?;
+    replace(&mut fixture, if second == 0 { 1 } else { second }, Version::Next).await?;
+    finish_rollout(&mut fixture, &push).await?;
 
-    let rest: Vec<usize> = (0..5).filter(|number| stage.fleet.agents[*number].program.is_some()).collect();
+    let rest: Vec<usize> = (0..5).filter(|number| fixture.fleet.agents[*number].program.is_some()).collect();
     let [one, other, last] = rest[..] else { panic!("three are left: {rest:?}") };
-    let before = processes(&stage)?;
-    replace(&mut stage, one, Kind::Next).await?;
-    assert_eq!(processes(&stage)?, before);
-    drained_and_upgraded(&mut stage, other).await?;
-    let before = processes(&stage)?;
+    let before = processes(&fixture)?;
+    replace(&mut fixture, one, Version::Next).await?;
+    assert_eq!(processes(&fixture)?, before);
+    drain_and_upgrade(&mut fixture, other).await?;
+    let before = processes(&fixture)?;
     for number in 0..5 {
-        assert_eq!(show(&stage, number).await?.fleet_level, release.level, "{last} does not know more yet");
-        assert_eq!(told_in_service(&stage, number).await?, 0, "the newer behaviour is off");
+        assert_eq!(show(&fixture, number).await?.fleet_level, release.level, "agent {last} is still old");
+        assert_eq!(service_enrolments(&fixture, number).await?, 0, "the newer behaviour is off");
     }
-    replace(&mut stage, last, Kind::Next).await?;
-    reaches_level(&stage, Kind::Next.level()).await?;
-    stage.fleet.stop(last).await?;
-    stage.fleet.start(last)?;
-    within("the newer behaviour is on", async || (told_in_service(&stage, 0).await.ok()? == 1).then_some(()))
+    replace(&mut fixture, last, Version::Next).await?;
+    wait_for_level(&fixture, Version::Next.level()).await?;
+    fixture.fleet.stop(last).await?;
+    fixture.fleet.start(last)?;
+    poll_until("the newer behaviour is on", async || (service_enrolments(&fixture, 0).await.ok()? == 1).then_some(()))
         .await?;
-    assert_eq!(processes(&stage)?, before);
+    assert_eq!(processes(&fixture)?, before);
 
-    // Keepers that the older agents started do as the newer ones say.
-    let push = stage.push(&stage.release(&Recipe::good("release-3"))?, policy()).await?;
-    rolls(&mut stage, &push).await?;
+    // New agents can control the keepers that old agents started.
+    let push = fixture.push(&fixture.release(&Recipe::good("release-3"))?, policy()).await?;
+    finish_rollout(&mut fixture, &push).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(totals.requests > 0, "there was no load");
     Ok(())
 }
 
-/// Rolls a new release that is pushed through each of these agents.
-async fn pushed_through(stage: &mut Stage, agents: &[usize]) -> Result<()> {
+/// Pushes a new release through each of these agents, and waits for its rollout.
+async fn push_through(fixture: &mut TestFleet, agents: &[usize]) -> Result<()> {
     for agent in agents {
-        let name = format!("release-{}", stage.history_at(*agent).await?.len() + 1);
-        let source = stage.release(&Recipe::good(&name))?;
-        let push = stage.push_at(*agent, &source, Some(policy())).await??;
-        rolls(stage, &push).await?;
-        assert_eq!(stage.migrations_of(&name), 1);
+        let name = format!("release-{}", fixture.history_at(*agent).await?.len() + 1);
+        let source = fixture.release(&Recipe::good(&name))?;
+        let push = fixture.push_at(*agent, &source, Some(policy())).await??;
+        finish_rollout(fixture, &push).await?;
+        assert_eq!(fixture.migrations_of(&name), 1);
     }
     Ok(())
 }
 
-async fn a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older(
+async fn mixed_fleet_accepts_pushes_and_downgrades(
     release: Released,
 ) -> Result<()> {
-    let (mut stage, _) = released(release, 3).await?;
-    let load = stage.load()?;
-    for with in [Kind::Today, Kind::Released(release)] {
-        // One that stays keeps the way back open.
+    let (mut fixture, _) = old_fleet(release, 3).await?;
+    let load = fixture.load()?;
+    for version in [Version::Current, Version::Released(release)] {
+        // One agent stays old, which keeps the fleet level low enough for a downgrade.
         for number in 0..2 {
-            let before = processes(&stage)?;
-            replace(&mut stage, number, with).await?;
-            assert_eq!(processes(&stage)?, before, "an agent that is replaced disturbs nothing");
+            let before = processes(&fixture)?;
+            replace(&mut fixture, number, version).await?;
+            assert_eq!(processes(&fixture)?, before, "replacing an agent must not restart other processes");
             if number == 0 {
-                pushed_through(&mut stage, &[0, 1]).await?;
+                push_through(&mut fixture, &[0, 1]).await?;
             }
         }
-        pushed_through(&mut stage, &[2]).await?;
-        assert_eq!(show(&stage, 0).await?.fleet_level, release.level, "there is a way back");
+        push_through(&mut fixture, &[2]).await?;
+        assert_eq!(show(&fixture, 0).await?.fleet_level, release.level, "a downgrade must remain possible");
     }
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(totals.requests > 0, "there was no load");
-    assert_eq!(stage.history_at(0).await?.len(), 7);
+    assert_eq!(fixture.history_at(0).await?.len(), 7);
     Ok(())
 }
 
-async fn an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on(
+async fn outdated_agent_exits_with_advice_and_keeps_service(
     release: Released,
 ) -> Result<()> {
-    let (mut stage, first) = released(release, 3).await?;
-    let before = processes(&stage)?;
+    let (mut fixture, first) = old_fleet(release, 3).await?;
+    let before = processes(&fixture)?;
     for number in 0..3 {
-        replace(&mut stage, number, Kind::Next).await?;
+        replace(&mut fixture, number, Version::Next).await?;
     }
-    reaches_level(&stage, Kind::Next.level()).await?;
+    wait_for_level(&fixture, Version::Next.level()).await?;
 
-    let knows = release.level;
-    let at = Kind::Next.level();
+    let supported = release.level;
+    let fleet_level = Version::Next.level();
     let words = if release.level < 3 {
-        format!("this agent knows fleet level {knows}, the cluster is at {at}: install the release of")
+        format!("this agent knows fleet level {supported}, the cluster is at {fleet_level}: install the release of")
     } else {
-        format!("this agent supports fleet level {knows}, but the cluster is at {at}: install the version of")
+        format!("this agent supports fleet level {supported}, but the cluster is at {fleet_level}: install the version of")
     };
-    stage.fleet.stop(0).await?;
+    fixture.fleet.stop(0).await?;
     for _ in 0..2 {
-        let log = old_one_ends(&mut stage, 0, release).await?;
+        let log = run_outdated_agent(&mut fixture, 0, release).await?;
         ensure!(log.contains(&words), "{log}");
     }
-    assert_eq!(processes(&stage)?, before, "the service runs on");
-    let joiner = stage.fleet.add()?;
-    let log = old_one_ends(&mut stage, joiner, release).await?;
-    ensure!(log.contains(&words), "a newcomer: {log}");
+    assert_eq!(processes(&fixture)?, before, "the service should keep running");
+    let joiner = fixture.fleet.add()?;
+    let log = run_outdated_agent(&mut fixture, joiner, release).await?;
+    ensure!(log.contains(&words), "new host: {log}");
 
     for number in [0, joiner] {
-        Kind::Next.install(&mut stage.fleet.agents[number])?;
-        stage.fleet.start(number)?;
-        is_back(&stage, number, Kind::Next.level()).await?;
+        Version::Next.install(&mut fixture.fleet.agents[number])?;
+        fixture.fleet.start(number)?;
+        wait_for_agent(&fixture, number, Version::Next.level()).await?;
     }
-    stage.all_on(&first.release.context("a release")?.id).await?;
-    assert_eq!(processes(&stage)?[..3], before[..]);
-    let same = within("it knows what the others know", async || {
-        let mine = stage.events_at(0).await.ok()?;
-        let theirs = stage.events_at(1).await.ok()?;
+    fixture.all_on(&first.release.context("a release")?.id).await?;
+    assert_eq!(processes(&fixture)?[..3], before[..]);
+    let same = poll_until("the agent has caught up", async || {
+        let mine = fixture.events_at(0).await.ok()?;
+        let theirs = fixture.events_at(1).await.ok()?;
         (mine == theirs).then_some(())
     });
     same.await?;
     Ok(())
 }
 
-async fn older_agents_go_back_as_often_as_todays_command_line_asks(release: Released) -> Result<()> {
-    let (mut stage, first) = released(release, 1).await?;
+async fn current_cli_rolls_back_repeatedly_on_old_agents(release: Released) -> Result<()> {
+    let (mut fixture, first) = old_fleet(release, 1).await?;
     let mut ids = vec![first.release.context("a release")?.id];
     for name in ["release-2", "release-3"] {
-        ids.push(stage.serve(&Recipe::good(name)).await?.release.context("a release")?.id);
+        ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("a release")?.id);
     }
     let to_the_last = format!("rollback --to {} --wait", ids[2]);
     for (command, id) in [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&to_the_last, &ids[2])]
     {
-        done(&stage, &[0], command).await?;
-        stage.all_on(id).await?;
+        run_ok(&fixture, &[0], command).await?;
+        fixture.all_on(id).await?;
     }
     Ok(())
 }
 
-async fn an_older_keeper_is_replaced_for_a_command_with_arguments(release: Released) -> Result<()> {
-    let (mut stage, _) = released(release, 1).await?;
-    tests::OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+async fn old_keeper_is_replaced_for_command_arguments(release: Released) -> Result<()> {
+    let (mut fixture, _) = old_fleet(release, 1).await?;
+    tests::AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[service.web]", "[service.web]\ncommand = ['bin/serve', 'argument']")?;
-    replace(&mut stage, 0, Kind::Today).await?;
+    replace(&mut fixture, 0, Version::Current).await?;
     let first = "[ \"$1\" = argument ] || exit 1".into();
-    stage.serve(&Recipe { first, ..Recipe::good("release-2") }).await.map(drop)
+    fixture.serve(&Recipe { first, ..Recipe::good("release-2") }).await.map(drop)
 }
 
 for_each_release!(
-    an_older_keeper_is_replaced_for_a_command_with_arguments,
-    agents_of_two_releases_work_together_and_the_newer_behaviour_begins_once_all_know_it,
-    a_fleet_of_both_releases_takes_pushes_through_each_and_goes_back_to_the_older,
-    an_older_agent_ends_with_what_to_do_and_disturbs_nothing_once_the_fleet_has_moved_on,
-    older_agents_go_back_as_often_as_todays_command_line_asks
+    old_keeper_is_replaced_for_command_arguments,
+    fleet_level_rises_after_the_last_upgrade,
+    mixed_fleet_accepts_pushes_and_downgrades,
+    outdated_agent_exits_with_advice_and_keeps_service,
+    current_cli_rolls_back_repeatedly_on_old_agents
 );
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_agent_whose_file_is_gone_starts_a_keeper_of_itself() -> Result<()> {
-    // By itself in a folder: there is no smaller keeper beside it.
-    let mut stage = Stage::set(1).await?;
-    let program = stage.dir().join("alone/deployinatord");
-    fs::create_dir_all(stage.dir().join("alone"))?;
-    fs::copy(stage.agent_program(), &program)?;
-    stage.fleet.agents[0].program = Some(program.clone());
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let keeper = async |stage: &Stage, but: Option<Pid>| {
-        let found = async || keeper_of(&stage.fleet.agents[0]).ok().filter(|found| Some(*found) != but);
-        within("the host has a keeper", found).await
+async fn agent_starts_keeper_after_its_binary_is_deleted() -> Result<()> {
+    // Copy the agent to an empty folder, so that it finds no separate keeper binary.
+    let mut fixture = TestFleet::new(1).await?;
+    let program = fixture.dir().join("alone/deployinatord");
+    fs::create_dir_all(fixture.dir().join("alone"))?;
+    fs::copy(fixture.agent_program(), &program)?;
+    fixture.fleet.agents[0].program = Some(program.clone());
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let keeper = async |fixture: &TestFleet, except: Option<Pid>| {
+        let found = async || keeper_of(&fixture.fleet.agents[0]).ok().filter(|found| Some(*found) != except);
+        poll_until("the host has a keeper", found).await
     };
-    let first = keeper(&stage, None).await?;
+    let first = keeper(&fixture, None).await?;
 
     fs::remove_file(&program)?;
     rustix::process::kill_process(first, rustix::process::Signal::KILL)?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    let second = keeper(&stage, Some(first)).await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let second = keeper(&fixture, Some(first)).await?;
     let runs = fs::read_link(format!("/proc/{}/exe", second.as_raw_nonzero()))?;
     assert_eq!(runs.to_str(), Some(&*format!("{} (deleted)", program.display())));
     Ok(())

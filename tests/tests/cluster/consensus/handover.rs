@@ -2,25 +2,25 @@
 
 use anyhow::{Result, ensure};
 use api::v1;
-use tests::{Stage, by, client, within};
+use tests::{TestFleet, by, client, poll_until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
-    let mut stage = Stage::formed(3).await?;
+    let mut fixture = TestFleet::formed(3).await?;
     for number in 0..3 {
-        stage.wait_at(number, "the agent knows the leader", |status| !status.stale).await?;
+        fixture.wait_at(number, "the agent knows the leader", |status| !status.stale).await?;
     }
-    let leader = stage.leader().await?;
-    let leader = &stage.fleet.agents[leader];
+    let leader = fixture.leader().await?;
+    let leader = &fixture.fleet.agents[leader];
     let mut client = client(leader.address).await?;
     // A running agent enrols again, and keeps its vote if it does so quickly. So repeat the removal.
-    let removals = within("the leader has handed over", async || {
+    let removals = poll_until("the leader has handed over", async || {
         let request = v1::RemoveHostRequest { host: leader.host.clone(), by: by("a test") };
         let _ = client.remove_host(request).await;
         None
     });
-    let poll = |number| stays_fresh_until_replaced(&stage, number, &leader.host);
+    let poll = |number| stays_fresh_until_replaced(&fixture, number, &leader.host);
     tokio::select! {
         timed_out = removals => timed_out,
         polled = async { tokio::try_join!(poll(0), poll(1), poll(2)) } => polled.map(drop),
@@ -28,8 +28,8 @@ async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
 }
 
 /// Queries one agent without a pause, until it names another leader.
-async fn stays_fresh_until_replaced(stage: &Stage, number: usize, leader: &str) -> Result<()> {
-    let agent = &stage.fleet.agents[number];
+async fn stays_fresh_until_replaced(fixture: &TestFleet, number: usize, leader: &str) -> Result<()> {
+    let agent = &fixture.fleet.agents[number];
     let mut client = client(agent.address).await?;
     loop {
         let status = client.status(v1::StatusRequest { service: None }).await?.into_inner();

@@ -6,22 +6,22 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, cluster_backup_response::Item};
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Signal, kill_process};
-use tests::{PATIENCE, Stage, client, exit_of, host, next_of, policy, service_pid, show, web, within};
+use tests::{WAIT_TIMEOUT, TestFleet, client, exit_of, host, next_of, policy, service_pid, show, web, poll_until};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_run_on() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let pids = stage.pids().await?;
-    stage.fleet.kill(0)?;
-    stage.fleet.kill(2)?;
-    let source = stage.release(&Recipe::good("release-2"))?;
+async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let pids = fixture.pids().await?;
+    fixture.fleet.kill(0)?;
+    fixture.fleet.kill(2)?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
     for _ in 0..2 {
         let began = Instant::now();
-        let refusal = stage.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
+        let refusal = fixture.push_at(1, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
-        assert!(took < Duration::from_secs(5), "deadline has elapsed: told after {took:?}: {refusal:?}");
+        assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
         assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
         for missing in ["h1", "h3"] {
             assert!(refusal.message().contains(missing), "{missing} is missing: {refusal:?}");
@@ -29,7 +29,7 @@ async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_
         assert!(next_of(&refusal).is_some(), "{refusal:?}");
     }
     let stale = |status: &v1::StatusResponse| status.stale && status.missing.len() == 2;
-    let status = stage.wait_at(1, "the status is marked stale and names two", stale).await?;
+    let status = fixture.wait_at(1, "the status is marked stale and names two", stale).await?;
     for missing in ["h1", "h3"] {
         assert!(
             status.missing.iter().any(|name| name.contains(missing)) && status.stale_reason.contains(missing),
@@ -38,64 +38,64 @@ async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_
     }
     assert!(
         web(&status).is_some_and(|web| web.hosts.len() == 3 && web.completed.is_some()),
-        "what is known is told"
+        "a stale status should include the last known state"
     );
-    let show = client(stage.fleet.agents[1].address)
+    let show = client(fixture.fleet.agents[1].address)
         .await?
         .cluster_show(v1::ClusterShowRequest {})
         .await?
         .into_inner();
     assert!(show.stale && show.stale_reason.contains("h1"), "{show:#?}");
-    for agent in &stage.fleet.agents {
-        assert_eq!(service_pid(agent)?, pids[&agent.host], "the service runs on");
+    for agent in &fixture.fleet.agents {
+        assert_eq!(service_pid(agent)?, pids[&agent.host], "the service should keep running");
     }
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
 
-    stage.fleet.start(0)?;
-    stage.fleet.start(2)?;
-    stage.leader().await?;
-    assert_eq!(stage.pids().await?, pids);
-    let push = stage.push(&source, policy()).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.start(2)?;
+    fixture.leader().await?;
+    assert_eq!(fixture.pids().await?, pids);
+    let push = fixture.push(&source, policy()).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn leader_without_majority_fails_a_push_within_five_seconds() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let leader = stage.leader().await?;
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let leader = fixture.leader().await?;
     for follower in (0..3).filter(|index| *index != leader) {
-        stage.fleet.kill(follower)?;
+        fixture.fleet.kill(follower)?;
     }
     for _ in 0..2 {
         let began = Instant::now();
         let refusal =
-            stage.push_at(leader, &source, Some(policy())).await?.expect_err("there is no majority");
+            fixture.push_at(leader, &source, Some(policy())).await?.expect_err("there is no majority");
         let took = began.elapsed();
-        assert!(took < Duration::from_secs(5), "deadline has elapsed: told after {took:?}: {refusal:?}");
+        assert!(took < Duration::from_secs(5), "deadline has elapsed: refused after {took:?}: {refusal:?}");
         assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let pids = stage.pids().await?;
+async fn new_host_gets_the_last_completed_release() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let pids = fixture.pids().await?;
     let bad = Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-2") };
-    let source = stage.release(&bad)?;
-    let failed = stage.push(&source, policy()).await?;
-    assert_eq!(stage.watch(&failed).ended().await?.exit_code, 1);
+    let source = fixture.release(&bad)?;
+    let failed = fixture.push(&source, policy()).await?;
+    assert_eq!(fixture.watch(&failed).ended().await?.exit_code, 1);
     let failed = failed.release.context("a release")?.id;
 
-    let joiner = stage.fleet.add()?;
-    stage.fleet.start(joiner)?;
+    let joiner = fixture.fleet.add()?;
+    fixture.fleet.start(joiner)?;
     let release = first.release.context("a release")?.id;
-    let there = |status: &v1::StatusResponse| {
+    let is_serving = |status: &v1::StatusResponse| {
         host(status, "h4").is_some_and(|host| {
             host.current.as_ref().is_some_and(|current| current.id == release)
                 && host.change.is_none()
@@ -103,13 +103,13 @@ async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -
                 && host.counted
         })
     };
-    stage.fleet.wait_for("h4 serves release 1", PATIENCE, there).await?;
-    assert_eq!(stage.answers().await?, vec![release.clone(); 4]);
-    assert_eq!(stage.history_at(joiner).await?.len(), 2, "no rollout was needed");
-    assert_eq!(stage.migrations_of("release-1"), 1, "and no migration");
-    let after = stage.pids().await?;
+    fixture.fleet.wait_for("h4 serves release 1", WAIT_TIMEOUT, is_serving).await?;
+    assert_eq!(fixture.answers().await?, vec![release.clone(); 4]);
+    assert_eq!(fixture.history_at(joiner).await?.len(), 2, "no rollout was needed");
+    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration must not run again");
+    let after = fixture.pids().await?;
     assert!(pids.iter().all(|(host, pid)| after[host] == *pid), "{pids:?} {after:?}");
-    let events = stage.events_at(0).await?;
+    let events = fixture.events_at(0).await?;
     let granted: Vec<_> = events
         .iter()
         .filter(|event| event.host.as_deref() == Some("h4") && event.kind == "granted")
@@ -119,8 +119,8 @@ async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -
         Some(v1::event::Detail::Granted(granted)) => granted.to.clone(),
         _ => None,
     };
-    assert_eq!(to(granted[0]), Some(release), "and not {failed}");
-    let show = client(stage.fleet.agents[joiner].address)
+    assert_eq!(to(granted[0]), Some(release), "the host must not get {failed}");
+    let show = client(fixture.fleet.agents[joiner].address)
         .await?
         .cluster_show(v1::ClusterShowRequest {})
         .await?
@@ -131,79 +131,79 @@ async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -
     );
 
     // It takes part in the next rollout like the others.
-    let source = stage.release(&Recipe::good("release-3"))?;
-    let push = stage.push_at(joiner, &source, Some(policy())).await??;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    stage.all_on(&push.release.context("a release")?.id).await?;
-    assert_eq!(stage.answers().await?.len(), 4);
+    let source = fixture.release(&Recipe::good("release-3"))?;
+    let push = fixture.push_at(joiner, &source, Some(policy())).await??;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    fixture.all_on(&push.release.context("a release")?.id).await?;
+    assert_eq!(fixture.answers().await?.len(), 4);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_fleet_does_not_form_without_all_of_its_listed_hosts_and_names_who_is_missing() -> Result<()> {
-    let mut stage = Stage::set(3).await?;
-    stage.fleet.start(0)?;
-    stage.fleet.start(1)?;
-    let refused = tests::within("an agent tells that h3 is missing", async || {
-        let mut client = client(stage.fleet.agents[0].address).await.ok()?;
+async fn forming_waits_for_and_names_missing_host() -> Result<()> {
+    let mut fixture = TestFleet::new(3).await?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.start(1)?;
+    let refused = tests::poll_until("an agent reports that h3 is missing", async || {
+        let mut client = client(fixture.fleet.agents[0].address).await.ok()?;
         let refusal = client.status(v1::StatusRequest { service: None }).await.err()?;
         refusal.message().contains("h3").then_some(refusal)
     });
     let refusal = refused.await?;
     assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
-    stage.fleet.start(2)?;
-    stage.fleet.formed().await?;
+    fixture.fleet.start(2)?;
+    fixture.fleet.formed().await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_leader_took_and_could_not_commit_is_told_as_open_and_is_done_once_the_others_are_back()
+async fn uncommitted_push_is_uncertain_and_applies_once()
 -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let leader = stage.leader().await?;
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let leader = fixture.leader().await?;
     let others: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
-    let before = stage.history_at(leader).await?.len();
-    let source = stage.release(&Recipe::good("release-2"))?;
-    // For as long as its lease lasts the leader takes what it can no longer commit.
+    let before = fixture.history_at(leader).await?.len();
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    // Until its lease expires, the leader accepts proposals that it cannot commit.
     for number in &others {
-        stage.fleet.signal(*number, rustix::process::Signal::STOP)?;
+        fixture.fleet.signal(*number, rustix::process::Signal::STOP)?;
     }
-    let answer = stage.push_at(leader, &source, Some(policy())).await;
-    let history = stage.history_at(leader).await;
+    let answer = fixture.push_at(leader, &source, Some(policy())).await;
+    let history = fixture.history_at(leader).await;
     for number in &others {
-        stage.fleet.signal(*number, rustix::process::Signal::CONT)?;
+        fixture.fleet.signal(*number, rustix::process::Signal::CONT)?;
     }
-    let refusal = answer?.expect_err("nobody else was there");
+    let refusal = answer?.expect_err("the push should fail without a majority");
     assert_eq!(exit_of(&refusal), Some(69), "{refusal:?}");
     assert!(refusal.message().contains("may still take effect"), "{refusal:?}");
     assert!(refusal.metadata().contains_key("deployinator-unsure"), "{refusal:?}");
-    assert_eq!(history?.len(), before, "nothing that was not committed is told as done");
-    let push = stage.push(&source, policy()).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    assert_eq!(stage.history_at(leader).await?.len(), before + 1, "it was done once");
+    assert_eq!(history?.len(), before, "history must omit the uncommitted push");
+    let push = fixture.push(&source, policy()).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.history_at(leader).await?.len(), before + 1, "the push should apply once");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn what_the_last_voter_knows_is_passed_on_though_another_one_is_frozen() -> Result<()> {
-    let (mut stage, _) = Stage::serving(4).await?;
-    let voters = show(&stage, 0).await?.voters;
-    let voters: Vec<usize> = voters.iter().map(|voter| stage.number(&voter.host)).collect::<Result<_>>()?;
+async fn follower_reads_from_last_responsive_voter() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(4).await?;
+    let voters = show(&fixture, 0).await?.voters;
+    let voters: Vec<usize> = voters.iter().map(|voter| fixture.number(&voter.host)).collect::<Result<_>>()?;
     let [dead, frozen, last] = voters[..] else { bail!("three of four vote: {voters:?}") };
-    let follower = stage.other_than(&[dead, frozen, last])?;
-    stage.fleet.kill(dead)?;
-    kill_process(stage.fleet.pid(frozen)?, Signal::STOP)?;
+    let follower = fixture.other_than(&[dead, frozen, last])?;
+    fixture.fleet.kill(dead)?;
+    kill_process(fixture.fleet.pid(frozen)?, Signal::STOP)?;
     let known =
         |status: &v1::StatusResponse| status.stale && web(status).is_some_and(|web| web.completed.is_some());
-    stage.wait_at(follower, "an agent without a replica tells what the last voter knows", known).await?;
-    let asked = client(stage.fleet.agents[follower].address).await?;
-    let about = within("it has a backup, too", async || {
-        let mut parts = asked.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
+    fixture.wait_at(follower, "an agent without a replica returns the last voter's state", known).await?;
+    let follower_client = client(fixture.fleet.agents[follower].address).await?;
+    let about = poll_until("the follower returns a backup", async || {
+        let mut parts = follower_client.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
         parts.message().await.ok()??.item
     });
-    let Item::About(about) = about.await? else { bail!("it does not say what it is") };
+    let Item::About(about) = about.await? else { bail!("the backup has no header") };
     assert!(about.stale && about.revision > 0 && about.taken_by == format!("h{}", last + 1), "{about:#?}");
     Ok(())
 }

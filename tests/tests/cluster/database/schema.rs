@@ -6,23 +6,23 @@ use anyhow::{Context, Result};
 use api::v1;
 use demo::{programs::Released, releases::Recipe};
 use model::fleet::SUPPORTED_LEVEL;
-use tests::{PATIENCE, Stage, done, ends_with, hold, says, service_pid, web, within};
+use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, hold, wait_for_output, service_pid, web, poll_until};
 
 const WORKER: &str = "[service.worker]\ncommand = ['bin/worker']\n";
 const BOTH: &str = "--service web --service worker --wait";
 
-async fn started(mut stage: Stage) -> Result<Stage> {
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
-    set_policy(&stage, "web", "").await?;
-    Ok(stage)
+async fn started(mut fixture: TestFleet) -> Result<TestFleet> {
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
+    set_policy(&fixture, "web", "").await?;
+    Ok(fixture)
 }
 
-async fn set_policy(stage: &Stage, service: &str, keys: &str) -> Result<()> {
-    let file = stage.dir().join("policy.toml");
+async fn set_policy(fixture: &TestFleet, service: &str, keys: &str) -> Result<()> {
+    let file = fixture.dir().join("policy.toml");
     fs::write(&file, format!("soak = '200ms'\nmax_unavailable = 3\n{keys}"))?;
-    done(stage, &[0], &format!("policy set {} {service}", file.display())).await.map(drop)
+    run_ok(fixture, &[0], &format!("policy set {} {service}", file.display())).await.map(drop)
 }
 
 fn script(path: &str, body: &str) -> Result<()> {
@@ -31,10 +31,10 @@ fn script(path: &str, body: &str) -> Result<()> {
 }
 
 /// Writes the release `gN`, whose programs record their starts for [`take_starts`].
-fn release(stage: &Stage, generation: u32, tolerates: u32) -> Result<String> {
+fn release(fixture: &TestFleet, generation: u32, tolerates: u32) -> Result<String> {
     let name = format!("g{generation}");
-    let record = format!("echo $DEPLOYINATOR_HOST ${{0##*/}} {name} >> {:?}", stage.dir().join("starts"));
-    let root = stage.release(&Recipe { first: record.clone(), ..Recipe::good(&name) })?;
+    let record = format!("echo $DEPLOYINATOR_HOST ${{0##*/}} {name} >> {:?}", fixture.dir().join("starts"));
+    let root = fixture.release(&Recipe { first: record.clone(), ..Recipe::good(&name) })?;
     script(&format!("{root}/bin/worker"), &format!("{record}\nexec sleep 600"))?;
     let manifest = format!("[schema]\ngeneration = {generation}\ntolerates = {tolerates}\n");
     fs::write(format!("{root}/deployinator.toml"), manifest)?;
@@ -47,129 +47,129 @@ fn with_contract(root: String) -> Result<String> {
 }
 
 /// Waits for at least `count` starts, and returns all since the last call.
-async fn take_starts(stage: &Stage, count: usize) -> Result<Vec<String>> {
-    let file = stage.dir().join("starts");
-    let read = async || fs::read_to_string(&file).ok().filter(|text| count <= text.lines().count());
-    let text = within(&format!("{count} programs have started"), read).await?;
+async fn take_starts(fixture: &TestFleet, count: usize) -> Result<Vec<String>> {
+    let file = fixture.dir().join("starts");
+    let read = async || fs::read_to_string(&file).ok().filter(|text| text.lines().count() >= count);
+    let text = poll_until(&format!("{count} programs have started"), read).await?;
     fs::write(&file, "")?;
     Ok(text.lines().map(str::to_owned).collect())
 }
 
-async fn push(stage: &Stage, source: &str, service: &str) -> Result<()> {
-    done(stage, &[0], &format!("push {source} --service {service} --wait")).await.map(drop)
+async fn push(fixture: &TestFleet, source: &str, service: &str) -> Result<()> {
+    run_ok(fixture, &[0], &format!("push {source} --service {service} --wait")).await.map(drop)
 }
 
-async fn refused(stage: &Stage, arguments: &str, reason: &str) -> Result<String> {
-    ends_with(stage, &[], 0, arguments, (5, reason)).await
+async fn expect_refusal(fixture: &TestFleet, arguments: &str, reason: &str) -> Result<String> {
+    expect_exit(fixture, &[], 0, arguments, (5, reason)).await
 }
 
-async fn held(stage: &mut Stage, name: &str) -> Result<()> {
+async fn wait_for_hold(fixture: &mut TestFleet, name: &str) -> Result<()> {
     let what = format!("web has the hold {name}");
-    stage.fleet.wait_for(&what, PATIENCE, |status| hold(status, name).is_some()).await.map(drop)
+    fixture.fleet.wait_for(&what, WAIT_TIMEOUT, |status| hold(status, name).is_some()).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_below_the_floor_is_refused_and_no_host_starts_old_code() -> Result<()> {
-    let mut stage = started(Stage::set(3).await?).await?;
-    let old = release(&stage, 1, 0)?;
-    push(&stage, &old, "web").await?;
-    done(&stage, &[0], "hosts drain h3 --wait").await?;
-    done(&stage, &[0], "hosts exclude h3 --reason repair --yes").await?;
-    push(&stage, &with_contract(release(&stage, 2, 1)?)?, "web").await?;
-    done(&stage, &[0], "contract --wait").await?;
-    take_starts(&stage, 5).await?;
+async fn releases_below_the_floor_never_start() -> Result<()> {
+    let mut fixture = started(TestFleet::new(3).await?).await?;
+    let old = release(&fixture, 1, 0)?;
+    push(&fixture, &old, "web").await?;
+    run_ok(&fixture, &[0], "hosts drain h3 --wait").await?;
+    run_ok(&fixture, &[0], "hosts exclude h3 --reason repair --yes").await?;
+    push(&fixture, &with_contract(release(&fixture, 2, 1)?)?, "web").await?;
+    run_ok(&fixture, &[0], "contract --wait").await?;
+    take_starts(&fixture, 5).await?;
 
     for command in ["rollback", "rollback --dry-run", &format!("rollback --to {old}"), &format!("push {old}")]
     {
-        let refusal = refused(&stage, command, "schema version 1, but the database needs at least 2").await?;
+        let refusal = expect_refusal(&fixture, command, "schema version 1, but the database needs at least 2").await?;
         assert!(refusal.contains("schema set 1"), "{refusal}");
     }
-    refused(&stage, &format!("push {}", stage.release(&Recipe::good("plain"))?), "schema version 0").await?;
+    expect_refusal(&fixture, &format!("push {}", fixture.release(&Recipe::good("plain"))?), "schema version 0").await?;
 
     // The last release of h3 is below the floor.
     for host in [1, 2] {
-        stage.reboot(host)?;
-        stage.wait_at(host, "the host is back", |status| !status.stale).await?;
+        fixture.reboot(host)?;
+        fixture.wait_at(host, "the host is back", |status| !status.stale).await?;
     }
-    assert_eq!(take_starts(&stage, 1).await?, ["h2 serve g2"]);
-    done(&stage, &[0], "hosts include h3").await?;
-    done(&stage, &[0], "hosts admit h3 --wait").await?;
-    assert_eq!(take_starts(&stage, 1).await?, ["h3 serve g2"]);
-    let new = stage.fleet.add()?;
-    stage.fleet.start(new)?;
-    assert_eq!(take_starts(&stage, 1).await?, ["h4 serve g2"]);
+    assert_eq!(take_starts(&fixture, 1).await?, ["h2 serve g2"]);
+    run_ok(&fixture, &[0], "hosts include h3").await?;
+    run_ok(&fixture, &[0], "hosts admit h3 --wait").await?;
+    assert_eq!(take_starts(&fixture, 1).await?, ["h3 serve g2"]);
+    let new = fixture.fleet.add()?;
+    fixture.fleet.start(new)?;
+    assert_eq!(take_starts(&fixture, 1).await?, ["h4 serve g2"]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_invalid_manifest_is_refused_by_path_and_by_upload() -> Result<()> {
+async fn invalid_manifest_is_refused_by_path_and_by_upload() -> Result<()> {
     for (sources, option) in [("", "--no-upload"), ("sources = ['upload']\n", "--wait")] {
-        let stage = started(Stage::set_with(1, sources).await?).await?;
-        let source = release(&stage, 2, 3)?;
+        let fixture = started(TestFleet::with_service_config(1, sources).await?).await?;
+        let source = release(&fixture, 2, 3)?;
         let push = format!("push {source} {option}");
         let manifest = format!("{source}/deployinator.toml");
-        refused(&stage, &push, "schema.tolerates (3) is above schema.generation (2)").await?;
+        expect_refusal(&fixture, &push, "schema.tolerates (3) is above schema.generation (2)").await?;
         fs::write(&manifest, "[schema\n")?;
-        refused(&stage, &push, "deployinator.toml: line 1 is not valid TOML").await?;
+        expect_refusal(&fixture, &push, "deployinator.toml: line 1 is not valid TOML").await?;
         fs::write(&manifest, b"\x80\x81")?;
-        refused(&stage, &push, "deployinator.toml").await?;
-        assert_eq!(stage.history_at(0).await?, []);
+        expect_refusal(&fixture, &push, "deployinator.toml").await?;
+        assert_eq!(fixture.history_at(0).await?, []);
 
         fs::write(&manifest, "[another_tool]\ngeneration = 'x'\n")?;
-        done(&stage, &[0], &push).await?;
+        run_ok(&fixture, &[0], &push).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_skipped_generation_needs_downtime() -> Result<()> {
-    let stage = started(Stage::set(1).await?).await?;
-    push(&stage, &release(&stage, 1, 0)?, "web").await?;
-    let push = format!("push {} --wait", release(&stage, 3, 2)?);
-    let refusal = refused(&stage, &push, "needs schema version 2 or later").await?;
+async fn skipped_generation_needs_downtime() -> Result<()> {
+    let fixture = started(TestFleet::new(1).await?).await?;
+    push(&fixture, &release(&fixture, 1, 0)?, "web").await?;
+    let push = format!("push {} --wait", release(&fixture, 3, 2)?);
+    let refusal = expect_refusal(&fixture, &push, "needs schema version 2 or later").await?;
     assert!(refusal.contains("--downtime"), "{refusal}");
-    assert_eq!(stage.migrations_of("g3"), 0);
-    done(&stage, &[0], &format!("{push} --downtime")).await?;
-    assert_eq!(take_starts(&stage, 2).await?, ["h1 serve g1", "h1 serve g3"]);
-    refused(&stage, "rollback", "needs at least 2").await.map(drop)
+    assert_eq!(fixture.migrations_of("g3"), 0);
+    run_ok(&fixture, &[0], &format!("{push} --downtime")).await?;
+    assert_eq!(take_starts(&fixture, 2).await?, ["h1 serve g1", "h1 serve g3"]);
+    expect_refusal(&fixture, "rollback", "needs at least 2").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
-    let mut stage = started(Stage::set(3).await?).await?;
-    push(&stage, &release(&stage, 1, 0)?, "web").await?;
-    stage.fleet.stop(2).await?;
-    says(&stage, "status", "DEGRADED, 2 of 3").await?;
-    done(&stage, &[0], "hosts exclude h3 --reason silent --yes").await?;
+async fn silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
+    let mut fixture = started(TestFleet::new(3).await?).await?;
+    push(&fixture, &release(&fixture, 1, 0)?, "web").await?;
+    fixture.fleet.stop(2).await?;
+    wait_for_output(&fixture, "status", "DEGRADED, 2 of 3").await?;
+    run_ok(&fixture, &[0], "hosts exclude h3 --reason silent --yes").await?;
 
-    let new = with_contract(release(&stage, 2, 1)?)?;
-    let pid = service_pid(&stage.fleet.agents[0])?;
-    done(&stage, &[0], &format!("push {new} --downtime")).await?;
-    held(&mut stage, "old_release_runs").await?;
-    done(&stage, &[0], "abort").await?;
-    assert_eq!((service_pid(&stage.fleet.agents[0])?, stage.migrations_of("g2")), (pid, 0));
+    let new = with_contract(release(&fixture, 2, 1)?)?;
+    let pid = service_pid(&fixture.fleet.agents[0])?;
+    run_ok(&fixture, &[0], &format!("push {new} --downtime")).await?;
+    wait_for_hold(&mut fixture, "old_release_runs").await?;
+    run_ok(&fixture, &[0], "abort").await?;
+    assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migrations_of("g2")), (pid, 0));
 
-    push(&stage, &new, "web").await?;
-    done(&stage, &[0], "contract").await?;
-    says(&stage, "status", "h3 may still run").await?;
-    done(&stage, &[0], "rollback --dry-run").await?;
-    stage.fleet.start(2)?;
-    done(&stage, &[0], "hosts include h3").await?;
-    says(&stage, "rollback --dry-run", "needs at least 2").await?;
-    let status = stage.fleet.status().await?;
+    push(&fixture, &new, "web").await?;
+    run_ok(&fixture, &[0], "contract").await?;
+    wait_for_output(&fixture, "status", "h3 may still run").await?;
+    run_ok(&fixture, &[0], "rollback --dry-run").await?;
+    fixture.fleet.start(2)?;
+    run_ok(&fixture, &[0], "hosts include h3").await?;
+    wait_for_output(&fixture, "rollback --dry-run", "needs at least 2").await?;
+    let status = fixture.fleet.status().await?;
     let completed = web(&status).and_then(|web| web.completed.clone()).context("a release")?;
-    assert_eq!(stage.answers().await?, vec![completed.id; 3]);
+    assert_eq!(fixture.answers().await?, vec![completed.id; 3]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release() -> Result<()> {
-    let stage = Stage::set(1).await?;
-    let hook = format!("{}/hook", stage.dir().display());
-    let daemon = tests::OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
+    let fixture = TestFleet::new(1).await?;
+    let hook = format!("{}/hook", fixture.dir().display());
+    let daemon = tests::AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     daemon.replace(
         "environment = {",
         &format!("before_migrate = ['{hook}', 'a b']\nenvironment = {{ A = 'host',"),
@@ -177,66 +177,66 @@ async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release(
     let record = "echo $1 $PWD $A ${B-unset} $DEPLOYINATOR_BEFORE $DEPLOYINATOR_RAISES_FLOOR >> $0.runs\n\
                   echo progress; echo dump-$DEPLOYINATOR_BEFORE";
     script(&hook, record)?;
-    let stage = started(stage).await?;
-    push(&stage, &release(&stage, 1, 0)?, "web").await?;
-    let pid = service_pid(&stage.fleet.agents[0])?;
+    let fixture = started(fixture).await?;
+    push(&fixture, &release(&fixture, 1, 0)?, "web").await?;
+    let pid = service_pid(&fixture.fleet.agents[0])?;
 
-    let source = with_contract(release(&stage, 2, 1)?)?;
+    let source = with_contract(release(&fixture, 2, 1)?)?;
     let manifest = format!("{source}/deployinator.toml");
     fs::write(&manifest, fs::read_to_string(&manifest)? + "[environment]\nB = 'release'\n")?;
     script(&hook, "while :; do sleep 1; done")?;
-    set_policy(&stage, "web", "deadlines.migrate = '1s'").await?;
-    ends_with(&stage, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1")).await?;
+    set_policy(&fixture, "web", "deadlines.migrate = '1s'").await?;
+    expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1")).await?;
     assert!(!demo::reaper::descendants().into_iter().any(|pid| demo::reaper::uses_dir(pid, hook.as_ref())));
-    assert_eq!((service_pid(&stage.fleet.agents[0])?, stage.migrations_of("g2")), (pid, 0));
+    assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migrations_of("g2")), (pid, 0));
 
     // A quarantine would refuse the resume.
     script(&hook, record)?;
-    set_policy(&stage, "web", "").await?;
+    set_policy(&fixture, "web", "").await?;
     for command in ["resume", "watch", "contract --wait"] {
-        done(&stage, &[0], command).await?;
+        run_ok(&fixture, &[0], command).await?;
     }
     let runs = ["migrate 0", "migrate 1", "contract 1"].map(|run| format!("a b / host unset {run}\n"));
     assert_eq!(fs::read_to_string(format!("{hook}.runs"))?, runs.concat());
-    refused(&stage, "rollback", "dump-contract").await.map(drop)
+    expect_refusal(&fixture, "rollback", "dump-contract").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older release"]
-async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()> {
-    let mut stage = Stage::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
-    stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let source = release(&stage, 1, 0)?;
-    let plain = stage.release(&Recipe::good("plain"))?;
+async fn schema_features_are_refused_with_an_older_agent() -> Result<()> {
+    let mut fixture = TestFleet::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
+    fixture.fleet.agents[0].program = Some(Released::SECOND.agent()?);
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let source = release(&fixture, 1, 0)?;
+    let plain = fixture.release(&Recipe::good("plain"))?;
     for arguments in [source.clone(), format!("{plain} --downtime"), format!("{plain} --service worker")] {
         for agent in [1, 0] {
-            ends_with(&stage, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade")).await?;
+            expect_exit(&fixture, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade")).await?;
         }
     }
-    assert_eq!(stage.history_at(1).await?, []);
+    assert_eq!(fixture.history_at(1).await?, []);
 
-    stage.fleet.stop(0).await?;
-    stage.fleet.agents[0].program = None;
-    stage.fleet.start(0)?;
-    says(&stage, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
-    set_policy(&stage, "web", "").await?;
-    push(&stage, &source, "web").await
+    fixture.fleet.stop(0).await?;
+    fixture.fleet.agents[0].program = None;
+    fixture.fleet.start(0)?;
+    wait_for_output(&fixture, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
+    set_policy(&fixture, "web", "").await?;
+    push(&fixture, &source, "web").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
-    let stage = started(Stage::headless(1, WORKER)?).await?;
-    let old = release(&stage, 1, 0)?;
-    let new = release(&stage, 2, 2)?;
-    done(&stage, &[0], &format!("push {old} {BOTH}")).await?;
-    set_policy(&stage, "web", "downtime = true").await?;
-    set_policy(&stage, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
-    ends_with(&stage, &[], 0, &format!("push {new} worker --until held"), (3, "review")).await?;
+async fn push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
+    let fixture = started(TestFleet::headless(1, WORKER)?).await?;
+    let old = release(&fixture, 1, 0)?;
+    let new = release(&fixture, 2, 2)?;
+    run_ok(&fixture, &[0], &format!("push {old} {BOTH}")).await?;
+    set_policy(&fixture, "web", "downtime = true").await?;
+    set_policy(&fixture, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
+    expect_exit(&fixture, &[], 0, &format!("push {new} worker --until held"), (3, "review")).await?;
     for option in ["--dry-run", "--until held"] {
-        let output = ends_with(&stage, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
+        let output = expect_exit(&fixture, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
         assert!(output.contains("--service worker"), "{output}");
     }
     Ok(())
@@ -244,76 +244,76 @@ async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn separate_pushes_share_migration_and_floor_by_schema_of() -> Result<()> {
-    let mut stage = started(Stage::headless(1, WORKER)?).await?;
-    set_policy(&stage, "worker", "schema_of = 'web'").await?;
-    let old = release(&stage, 1, 0)?;
-    let new = with_contract(release(&stage, 2, 1)?)?;
-    tokio::try_join!(push(&stage, &old, "web"), push(&stage, &old, "worker"))?;
-    push(&stage, &new, "web").await?;
-    done(&stage, &[0], "contract web").await?;
-    held(&mut stage, "old_release_runs").await?;
+async fn schema_of_shares_migration_and_floor() -> Result<()> {
+    let mut fixture = started(TestFleet::headless(1, WORKER)?).await?;
+    set_policy(&fixture, "worker", "schema_of = 'web'").await?;
+    let old = release(&fixture, 1, 0)?;
+    let new = with_contract(release(&fixture, 2, 1)?)?;
+    tokio::try_join!(push(&fixture, &old, "web"), push(&fixture, &old, "worker"))?;
+    push(&fixture, &new, "web").await?;
+    run_ok(&fixture, &[0], "contract web").await?;
+    wait_for_hold(&mut fixture, "old_release_runs").await?;
 
-    push(&stage, &new, "worker").await?;
-    says(&stage, "rollback web --dry-run", "needs at least 2").await?;
-    refused(&stage, "rollback worker", "needs at least 2").await?;
-    assert_eq!((stage.migrations_of("g1"), stage.migrations_of("g2")), (1, 1));
+    push(&fixture, &new, "worker").await?;
+    wait_for_output(&fixture, "rollback web --dry-run", "needs at least 2").await?;
+    expect_refusal(&fixture, "rollback worker", "needs at least 2").await?;
+    assert_eq!((fixture.migrations_of("g1"), fixture.migrations_of("g2")), (1, 1));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_joint_push_rolls_both_back_when_the_second_service_fails() -> Result<()> {
-    let stage = started(Stage::headless(1, WORKER)?).await?;
-    set_policy(&stage, "worker", "").await?;
-    done(&stage, &[0], &format!("push {} {BOTH}", release(&stage, 1, 0)?)).await?;
-    assert_eq!(take_starts(&stage, 2).await?, ["h1 serve g1", "h1 worker g1"]);
+async fn joint_push_failure_rolls_back_both_services() -> Result<()> {
+    let fixture = started(TestFleet::headless(1, WORKER)?).await?;
+    set_policy(&fixture, "worker", "").await?;
+    run_ok(&fixture, &[0], &format!("push {} {BOTH}", release(&fixture, 1, 0)?)).await?;
+    assert_eq!(take_starts(&fixture, 2).await?, ["h1 serve g1", "h1 worker g1"]);
 
-    let bad = release(&stage, 2, 1)?;
+    let bad = release(&fixture, 2, 1)?;
     script(&format!("{bad}/bin/worker"), "exit 1")?;
-    ends_with(&stage, &[], 0, &format!("push {bad} {BOTH}"), (1, "worker")).await?;
-    let services = stage.fleet.status().await?.services;
+    expect_exit(&fixture, &[], 0, &format!("push {bad} {BOTH}"), (1, "worker")).await?;
+    let services = fixture.fleet.status().await?.services;
     let is_back = |it: &v1::ServiceStatus| it.active.is_none() && it.hosts[0].current == it.completed;
     assert!(services.iter().all(is_back), "{services:#?}");
-    let mut starts = take_starts(&stage, 3).await?;
+    let mut starts = take_starts(&fixture, 3).await?;
     starts[1..].sort();
     assert_eq!(starts, ["h1 serve g2", "h1 serve g1", "h1 worker g1"]);
-    assert_eq!((stage.migrations_of("g1"), stage.migrations_of("g2")), (1, 1));
-    refused(&stage, &format!("push {bad} {BOTH}"), "quarantined").await.map(drop)
+    assert_eq!((fixture.migrations_of("g1"), fixture.migrations_of("g2")), (1, 1));
+    expect_refusal(&fixture, &format!("push {bad} {BOTH}"), "quarantined").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_joint_push_of_an_archive_migrates_once() -> Result<()> {
-    let stage = started(Stage::headless(1, WORKER)?).await?;
+async fn joint_push_of_an_archive_migrates_once() -> Result<()> {
+    let fixture = started(TestFleet::headless(1, WORKER)?).await?;
     let files = tests::Files::start().await?;
-    set_policy(&stage, "worker", "").await?;
+    set_policy(&fixture, "worker", "").await?;
     for (generation, is_uploaded) in [(1, true), (2, false)] {
-        let pack = format!("pack {} -o {}", release(&stage, generation, 0)?, stage.dir().display());
-        let archive = done(&stage, &[], &pack).await?.trim_end().to_owned();
+        let pack = format!("pack {} -o {}", release(&fixture, generation, 0)?, fixture.dir().display());
+        let archive = run_ok(&fixture, &[], &pack).await?.trim_end().to_owned();
         let source = if is_uploaded { archive } else { files.put(archive.as_ref())? };
-        done(&stage, &[0], &format!("push {source} {BOTH}")).await?;
+        run_ok(&fixture, &[0], &format!("push {source} {BOTH}")).await?;
         assert_eq!(
-            take_starts(&stage, 2).await?,
+            take_starts(&fixture, 2).await?,
             ["serve", "worker"].map(|it| format!("h1 {it} g{generation}"))
         );
-        assert_eq!(stage.migrations_of(&format!("g{generation}")), 1);
+        assert_eq!(fixture.migrations_of(&format!("g{generation}")), 1);
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_joint_rollback_leaves_a_service_that_is_already_back() -> Result<()> {
-    let stage = started(Stage::headless(1, WORKER)?).await?;
-    set_policy(&stage, "worker", "").await?;
+async fn joint_rollback_skips_service_already_on_target() -> Result<()> {
+    let fixture = started(TestFleet::headless(1, WORKER)?).await?;
+    set_policy(&fixture, "worker", "").await?;
     for generation in 1..=3 {
-        done(&stage, &[0], &format!("push {} {BOTH}", release(&stage, generation, 0)?)).await?;
+        run_ok(&fixture, &[0], &format!("push {} {BOTH}", release(&fixture, generation, 0)?)).await?;
     }
-    take_starts(&stage, 6).await?;
-    done(&stage, &[0], "rollback worker --wait").await?;
-    assert_eq!(take_starts(&stage, 1).await?, ["h1 worker g2"]);
-    refused(&stage, &format!("rollback {BOTH}"), "cannot roll back together").await?;
-    done(&stage, &[0], &format!("rollback {BOTH} --to {}", release(&stage, 2, 0)?)).await?;
-    assert_eq!(take_starts(&stage, 1).await?, ["h1 serve g2"]);
+    take_starts(&fixture, 6).await?;
+    run_ok(&fixture, &[0], "rollback worker --wait").await?;
+    assert_eq!(take_starts(&fixture, 1).await?, ["h1 worker g2"]);
+    expect_refusal(&fixture, &format!("rollback {BOTH}"), "cannot roll back together").await?;
+    run_ok(&fixture, &[0], &format!("rollback {BOTH} --to {}", release(&fixture, 2, 0)?)).await?;
+    assert_eq!(take_starts(&fixture, 1).await?, ["h1 serve g2"]);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Clients that do not read, that send too much, and too many of them: an agent's memory stays within bounds, and nobody else is disturbed.
+//! Stalled clients, oversized requests and overload. The agent's memory stays bounded, and other clients still work.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, watch_response::Item};
 use demo::{fleet::SERVICE, releases::Recipe};
-use tests::{Disturbed, PATIENCE, Stage, by, client, exit_of, memory_mib, policy, typed, within};
+use tests::{RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, by, client, exit_of, memory_mib, policy, run_cli, poll_until};
 use tokio::{
     net::TcpStream,
     task::JoinSet,
@@ -17,23 +17,23 @@ use tokio::{
 };
 use tonic::{Code, Status, Streaming};
 
-/// So much more memory than before is no cause for concern, in MiB.
-const GROWTH_MIB: u64 = 160;
+/// The allowed growth of an agent's memory.
+const MAX_GROWTH_MIB: u64 = 160;
 
-fn slow() -> Recipe {
+fn slow_release() -> Recipe {
     Recipe { start_ms: 1000, ..Recipe::good("release-2") }
 }
 
-fn of(rollout: u64) -> v1::WatchRequest {
+fn watch_request(rollout: u64) -> v1::WatchRequest {
     v1::WatchRequest { service: SERVICE.into(), rollout: Some(rollout), after: None }
 }
 
-/// Reads a watch to its end. Events are in order, each once; what is missing is told as a gap.
-async fn read_out(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::Ended> {
+/// Reads a watch to its end, and checks that events are ordered and unique. Reported gaps are allowed.
+async fn read_to_end(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::Ended> {
     let mut last = None;
     loop {
         let message =
-            timeout(PATIENCE, stream.message()).await.context("waited for a message of a watch")??;
+            timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for a message of a watch")??;
         match message.context("the watch ended without the end of its rollout")?.item.context("an item")? {
             Item::Event(event) => {
                 let at = event.cursor.map(|cursor| (cursor.revision, cursor.index));
@@ -49,31 +49,31 @@ async fn read_out(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::Ended>
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read_again() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
-    let agent = stage.fleet.agents[0].address;
+async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
+    let agent = fixture.fleet.agents[0].address;
     let mut watches = Vec::new();
     let mut events = Vec::new();
     for _ in 0..30 {
         let mut client = client(agent).await?;
-        watches.push(client.watch(of(rollout.push.rollout)).await?.into_inner());
+        watches.push(client.watch(watch_request(rollout.push.rollout)).await?.into_inner());
         let request = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
         events.push(client.events(request).await?.into_inner());
     }
-    let before = memory_mib(stage.fleet.pid(0)?)?;
-    rollout.ends_as_promised(&mut stage).await?;
-    // And one more, of which their streams are full.
-    let push = stage.serve(&Recipe::good("release-3")).await?;
-    let after = memory_mib(stage.fleet.pid(0)?)?;
-    ensure!(after < before + GROWTH_MIB, "an agent grew from {before} to {after} MiB");
+    let before = memory_mib(fixture.fleet.pid(0)?)?;
+    rollout.verify_outcome(&mut fixture).await?;
+    // A second rollout fills their streams.
+    let push = fixture.serve(&Recipe::good("release-3")).await?;
+    let after = memory_mib(fixture.fleet.pid(0)?)?;
+    ensure!(after < before + MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
     for watch in watches {
-        assert_eq!(read_out(watch).await?.exit_code, 0);
+        assert_eq!(read_to_end(watch).await?.exit_code, 0);
     }
     for mut stream in events {
         let mut last = None;
         while last < push.after.map(|after| after.revision) {
-            let message = timeout(PATIENCE, stream.message()).await.context("waited for an event")??;
+            let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
             if let Some(v1::events_response::Item::Event(event)) = message.context("an event")?.item {
                 let at = event.cursor.map(|cursor| cursor.revision);
                 ensure!(last <= at, "{at:?} came after {last:?}");
@@ -84,21 +84,21 @@ async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read
     Ok(())
 }
 
-/// Each is too large in one field.
-fn too_large() -> Vec<v1::PushRequest> {
+/// Requests that each have one oversized field.
+fn oversized_requests() -> Vec<v1::PushRequest> {
     let service = SERVICE.to_owned();
     let source = "/somewhere".to_owned();
     let long = "x".repeat(5 << 20);
-    let fine = v1::PushRequest { service, source, policy: None, by: by("a test"), ..Default::default() };
+    let valid = v1::PushRequest { service, source, policy: None, by: by("a test"), ..Default::default() };
     let named = |name: &str, reason: &str| {
         Some(v1::Operator { name: name.into(), reason: reason.into(), caller: None })
     };
-    let policy = |policy| v1::PushRequest { policy: Some(policy), ..fine.clone() };
+    let policy = |policy| v1::PushRequest { policy: Some(policy), ..valid.clone() };
     vec![
-        v1::PushRequest { service: long.clone(), ..fine.clone() },
-        v1::PushRequest { source: long.clone(), ..fine.clone() },
-        v1::PushRequest { by: named(&long, "why"), ..fine.clone() },
-        v1::PushRequest { by: named("test", &long), ..fine.clone() },
+        v1::PushRequest { service: long.clone(), ..valid.clone() },
+        v1::PushRequest { source: long.clone(), ..valid.clone() },
+        v1::PushRequest { by: named(&long, "why"), ..valid.clone() },
+        v1::PushRequest { by: named("test", &long), ..valid.clone() },
         policy(v1::Policy { soak_ms: Some(u64::MAX), ..Default::default() }),
         policy(v1::Policy { stage_deadline_ms: Some(u64::MAX), ..Default::default() }),
         policy(v1::Policy { max_unavailable: Some(u32::MAX), ..Default::default() }),
@@ -106,9 +106,9 @@ fn too_large() -> Vec<v1::PushRequest> {
 }
 
 fn check_refused(what: &str, refusal: &Status) {
-    let plain = refusal.code() == Code::InvalidArgument && exit_of(refusal) == Some(5);
+    let is_invalid = refusal.code() == Code::InvalidArgument && exit_of(refusal) == Some(5);
     assert!(
-        plain && refusal.message().len() < 1000,
+        is_invalid && refusal.message().len() < 1000,
         "{what}: {:?} {:.300}",
         refusal.code(),
         refusal.message()
@@ -117,47 +117,47 @@ fn check_refused(what: &str, refusal: &Status) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn what_is_too_large_is_refused_plainly_and_harms_nobody() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
+async fn oversized_requests_are_refused_during_rollout() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
     rollout.watch.until_phase(HostPhase::Probing).await?;
-    let before = memory_mib(stage.fleet.pid(0)?)?;
+    let before = memory_mib(fixture.fleet.pid(0)?)?;
     let long = "x".repeat(5 << 20);
-    let mut client = client(stage.fleet.agents[0].address).await?.max_encoding_message_size(64 << 20);
-    for (number, request) in too_large().into_iter().enumerate() {
-        check_refused(&format!("push {number}"), &client.push(request).await.expect_err("it is too large"));
+    let mut client = client(fixture.fleet.agents[0].address).await?.max_encoding_message_size(64 << 20);
+    for (number, request) in oversized_requests().into_iter().enumerate() {
+        check_refused(&format!("push {number}"), &client.push(request).await.expect_err("oversized request"));
     }
     let reason = by(&long);
     let request = v1::PauseRequest { service: SERVICE.into(), by: reason.clone() };
-    check_refused("pause", &client.pause(request).await.expect_err("it is too large"));
+    check_refused("pause", &client.pause(request).await.expect_err("oversized request"));
     let request = v1::RemoveHostRequest { host: "h1".into(), by: reason.clone() };
-    check_refused("remove", &client.remove_host(request).await.expect_err("it is too large"));
+    check_refused("remove", &client.remove_host(request).await.expect_err("oversized request"));
     let request = v1::ClusterBootstrapRequest { without: Vec::new(), by: reason };
-    check_refused("bootstrap", &client.cluster_bootstrap(request).await.expect_err("it is too large"));
+    check_refused("bootstrap", &client.cluster_bootstrap(request).await.expect_err("oversized request"));
     let request = v1::StatusRequest { service: Some(long.clone()) };
-    check_refused("status", &client.status(request).await.expect_err("it is too large"));
+    check_refused("status", &client.status(request).await.expect_err("oversized request"));
     let request = v1::WatchRequest { service: long.clone(), rollout: None, after: None };
-    check_refused("watch", &client.watch(request).await.expect_err("it is too large"));
-    // What is no message that anybody sends is not even read.
+    check_refused("watch", &client.watch(request).await.expect_err("oversized request"));
+    // A message above the transport's size limit is not even read.
     let request = v1::PauseRequest { service: SERVICE.into(), by: by(&"x".repeat(20 << 20)) };
-    let refusal = client.pause(request).await.expect_err("it is too large");
+    let refusal = client.pause(request).await.expect_err("oversized request");
     assert!(refusal.message().len() < 1000, "{:?} {:.300}", refusal.code(), refusal.message());
-    rollout.ends_as_promised(&mut stage).await?;
-    let after = memory_mib(stage.fleet.pid(0)?)?;
-    ensure!(after < before + GROWTH_MIB, "an agent grew from {before} to {after} MiB");
+    rollout.verify_outcome(&mut fixture).await?;
+    let after = memory_mib(fixture.fleet.pid(0)?)?;
+    ensure!(after < before + MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
     Ok(())
 }
 
-/// Opens so many watches of a rollout at one agent, and reads each to its end.
-async fn watch_in_crowds(agent: SocketAddr, rollout: u64, count: usize) -> Result<JoinSet<Result<u32>>> {
+/// Opens `count` watches of a rollout on one agent, and reads each to its end.
+async fn spawn_watchers(agent: SocketAddr, rollout: u64, count: usize) -> Result<JoinSet<Result<u32>>> {
     let mut opening = JoinSet::new();
-    // An agent takes 200 streams of a connection, and many connections.
+    // An agent allows 200 streams per connection, so use several connections.
     for _ in 0..count / 50 {
         let client = client(agent).await?;
         opening.spawn(async move {
             let mut streams = Vec::new();
             for _ in 0..50 {
-                let stream = timeout(PATIENCE, client.clone().watch(of(rollout))).await;
+                let stream = timeout(WAIT_TIMEOUT, client.clone().watch(watch_request(rollout))).await;
                 streams.push(stream.context("waited for a watch")??.into_inner());
             }
             anyhow::Ok(streams)
@@ -166,7 +166,7 @@ async fn watch_in_crowds(agent: SocketAddr, rollout: u64, count: usize) -> Resul
     let mut watching = JoinSet::new();
     while let Some(opened) = opening.join_next().await {
         for stream in opened?? {
-            watching.spawn(async move { Ok(read_out(stream).await?.exit_code) });
+            watching.spawn(async move { Ok(read_to_end(stream).await?.exit_code) });
         }
     }
     Ok(watching)
@@ -174,41 +174,41 @@ async fn watch_in_crowds(agent: SocketAddr, rollout: u64, count: usize) -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test, needs all cores"]
-async fn a_thousand_watchers_of_one_agent_all_see_the_end_and_hold_up_nobody() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let leader = stage.leader().await?;
-    let crowded = stage.other_than(&[leader])?;
-    let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
+async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let leader = fixture.leader().await?;
+    let busy = fixture.other_than(&[leader])?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
     rollout.watch.until_phase(HostPhase::Probing).await?;
-    let agent = stage.fleet.agents[crowded].address;
+    let agent = fixture.fleet.agents[busy].address;
     let pause = v1::PauseRequest { service: SERVICE.into(), by: by("to let them gather") };
     client(agent).await?.pause(pause).await?;
-    let before = memory_mib(stage.fleet.pid(crowded)?)?;
-    let mut watching = watch_in_crowds(agent, rollout.push.rollout, 1000).await?;
+    let before = memory_mib(fixture.fleet.pid(busy)?)?;
+    let mut watching = spawn_watchers(agent, rollout.push.rollout, 1000).await?;
     assert_eq!(watching.len(), 1000);
-    // Others are served as ever.
-    let asked = Instant::now();
-    stage.fleet.status_of(crowded).await.context("the crowded agent answers")?;
-    eprintln!("with a thousand watchers a status took {:?}", asked.elapsed());
-    let after = memory_mib(stage.fleet.pid(crowded)?)?;
-    eprintln!("it grew from {before} to {after} MiB");
-    ensure!(after < before + 2 * GROWTH_MIB, "an agent grew from {before} to {after} MiB");
+    // The agent still serves other clients.
+    let start = Instant::now();
+    fixture.fleet.status_of(busy).await.context("the busy agent answers")?;
+    eprintln!("with a thousand watchers a status took {:?}", start.elapsed());
+    let after = memory_mib(fixture.fleet.pid(busy)?)?;
+    eprintln!("the agent grew from {before} to {after} MiB");
+    ensure!(after < before + 2 * MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
     let resume = v1::ResumeRequest { service: SERVICE.into(), by: by("all are there") };
     client(agent).await?.resume(resume).await?;
-    rollout.ends_as_promised(&mut stage).await?;
+    rollout.verify_outcome(&mut fixture).await?;
     while let Some(ended) = watching.join_next().await {
         assert_eq!(ended??, 0);
     }
     Ok(())
 }
 
-/// Opens so many streams of events on a connection of their own.
+/// Opens `count` event streams on a new connection.
 async fn follow(agent: SocketAddr, after: Option<v1::Cursor>, count: usize) -> Result<Vec<Events>> {
     let client = client(agent).await?;
     let mut streams = Vec::new();
     for _ in 0..count {
         let request = v1::EventsRequest { service: None, after, follow: true, with_system: true };
-        let stream = timeout(PATIENCE, client.clone().events(request)).await;
+        let stream = timeout(WAIT_TIMEOUT, client.clone().events(request)).await;
         streams.push(stream.context("waited for a stream of events")??.into_inner());
     }
     Ok(streams)
@@ -218,10 +218,10 @@ type Events = Streaming<v1::EventsResponse>;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leaves() -> Result<()> {
-    let (stage, first) = Stage::serving(1).await?;
-    let agent = stage.fleet.agents[0].address;
-    let before = memory_mib(stage.fleet.pid(0)?)?;
+async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
+    let (fixture, first) = TestFleet::serving(1).await?;
+    let agent = fixture.fleet.agents[0].address;
+    let before = memory_mib(fixture.fleet.pid(0)?)?;
     let mut opening = JoinSet::new();
     for _ in 0..16 {
         opening.spawn(follow(agent, first.after, 128));
@@ -232,25 +232,25 @@ async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leave
     }
     assert_eq!(streams.len(), 2048);
     let refused = |refusal: Status| {
-        let told = refusal.message().starts_with("2048 watches and event streams are open");
-        assert!(told && refusal.message().contains("use another agent"), "{refusal:?}");
+        let names_limit = refusal.message().starts_with("2048 watches and event streams are open");
+        assert!(names_limit && refusal.message().contains("use another agent"), "{refusal:?}");
         assert_eq!(refusal.code(), Code::ResourceExhausted);
     };
     let events = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
-    refused(client(agent).await?.events(events).await.expect_err("there is no room"));
-    refused(client(agent).await?.watch(of(first.rollout)).await.expect_err("there is no room"));
-    let (code, text) = typed(&stage, &[0], "events").await?;
+    refused(client(agent).await?.events(events).await.expect_err("the stream limit is reached"));
+    refused(client(agent).await?.watch(watch_request(first.rollout)).await.expect_err("the stream limit is reached"));
+    let (code, text) = run_cli(&fixture, &[0], "events").await?;
     ensure!(code == 69 && text.contains("2048 watches"), "{code}: {text}");
-    stage.fleet.status_of(0).await.context("others are answered as ever")?;
+    fixture.fleet.status_of(0).await.context("other calls should still work")?;
 
     streams.pop();
-    let room = async || follow(agent, first.after, 1).await.ok();
-    streams.extend(within("there is room for one", room).await?);
-    let push = stage.push(&stage.release(&Recipe::good("release-2"))?, policy()).await?;
-    // All that are open are told of it, those that were there before as well.
+    let open_stream = async || follow(agent, first.after, 1).await.ok();
+    streams.extend(poll_until("a new stream is accepted", open_stream).await?);
+    let push = fixture.push(&fixture.release(&Recipe::good("release-2"))?, policy()).await?;
+    // Every open stream receives the event, including the older ones.
     for mut stream in streams {
         loop {
-            let message = timeout(PATIENCE, stream.message()).await.context("waited for an event")??;
+            let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
             let Some(v1::events_response::Item::Event(event)) = message.context("an event")?.item else {
                 continue;
             };
@@ -259,64 +259,64 @@ async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leave
             }
         }
     }
-    let after = memory_mib(stage.fleet.pid(0)?)?;
-    ensure!(after < before + 2 * GROWTH_MIB, "an agent grew from {before} to {after} MiB");
+    let after = memory_mib(fixture.fleet.pid(0)?)?;
+    ensure!(after < before + 2 * MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn connections_without_number_leave_an_agent_the_files_that_it_needs() -> Result<()> {
-    let mut stage = Stage::set(3).await?;
-    // Of these it takes 64 connections, and keeps the others for itself.
-    stage.fleet.agents[0].under = ["prlimit", "--nofile=320:320"].map(str::to_owned).to_vec();
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
-    // Most of them wait, and all of them would rather stay.
+async fn connection_flood_does_not_exhaust_descriptors() -> Result<()> {
+    let mut fixture = TestFleet::new(3).await?;
+    // With this limit the agent accepts 64 connections, and reserves the other descriptors.
+    fixture.fleet.agents[0].wrapper = ["prlimit", "--nofile=320:320"].map(str::to_owned).to_vec();
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
+    // Most connections stay in the backlog, and the client closes none.
     let mut connections = JoinSet::new();
-    let crowded = stage.fleet.agents[0].address;
+    let busy = fixture.fleet.agents[0].address;
     for _ in 0..500 {
         connections.spawn(async move {
-            let _connection = TcpStream::connect(crowded).await;
+            let _connection = TcpStream::connect(busy).await;
             std::future::pending::<()>().await;
         });
     }
     let full = || {
-        let pid = stage.fleet.pid(0).ok()?.as_raw_nonzero();
+        let pid = fixture.fleet.pid(0).ok()?.as_raw_nonzero();
         let open = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
         (open > 64).then_some(open)
     };
-    let open = within("the agent has as many connections as it takes", async || full()).await?;
+    let open = poll_until("the agent reaches its connection limit", async || full()).await?;
     ensure!(open < 300, "{open} of 320 files are open");
-    rollout.watch = stage.watch_without(&rollout.push, &[0]);
+    rollout.watch = fixture.watch_without(&rollout.push, &[0]);
     let ended = rollout.watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}{}", rollout.watch.seen());
     drop(connections);
-    within("the crowded agent answers again", async || stage.fleet.status_of(0).await.ok()).await?;
-    rollout.ends_as_promised(&mut stage).await?;
+    poll_until("the busy agent answers again", async || fixture.fleet.status_of(0).await.ok()).await?;
+    rollout.verify_outcome(&mut fixture).await?;
     Ok(())
 }
 
-/// What became of one push: its release, and the answer.
-type Answered = (usize, Result<v1::PushResponse, Status>);
+/// The index of a pushed source, and the response.
+type PushResult = (usize, Result<v1::PushResponse, Status>);
 
-/// Pushes one of these at some agent, so often and so many times.
-async fn push_on(
+/// Sends `count` pushes to one agent, one per `interval`, cycling through `sources`.
+async fn push_repeatedly(
     agent: SocketAddr,
     sources: Vec<String>,
-    every: Duration,
-    times: usize,
-) -> Result<Vec<Answered>> {
+    interval: Duration,
+    count: usize,
+) -> Result<Vec<PushResult>> {
     let client = client(agent).await?;
     let mut answers = JoinSet::new();
     let began = Instant::now();
-    for turn in 0..times {
-        sleep_until(began + every * u32::try_from(turn)?).await;
-        let which = (turn / 40) % sources.len();
+    for attempt in 0..count {
+        sleep_until(began + interval * u32::try_from(attempt)?).await;
+        let index = (attempt / 40) % sources.len();
         let mut client = client.clone();
-        let source = sources[which].clone();
+        let source = sources[index].clone();
         let request = v1::PushRequest {
             service: SERVICE.into(),
             source,
@@ -326,62 +326,62 @@ async fn push_on(
             basis: None,
             ..Default::default()
         };
-        answers.spawn(async move { (which, client.push(request).await.map(tonic::Response::into_inner)) });
+        answers.spawn(async move { (index, client.push(request).await.map(tonic::Response::into_inner)) });
     }
     Ok(answers.join_all().await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test, needs all cores"]
-async fn two_hundred_pushes_a_second_are_all_answered_truly() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let before = memory_mib(stage.fleet.pid(0)?)?;
+async fn push_flood_gets_consistent_responses() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let before = memory_mib(fixture.fleet.pid(0)?)?;
     let names = ["release-2", "release-3", "release-4"];
-    let sources = names.iter().map(|name| stage.release(&Recipe { migrates: false, ..Recipe::good(name) }));
+    let sources = names.iter().map(|name| fixture.release(&Recipe { migrates: false, ..Recipe::good(name) }));
     let sources: Vec<String> = sources.collect::<Result<_>>()?;
     let mut pushing = JoinSet::new();
-    for agent in &stage.fleet.agents {
-        pushing.spawn(push_on(agent.address, sources.clone(), Duration::from_millis(15), 240));
+    for agent in &fixture.fleet.agents {
+        pushing.spawn(push_repeatedly(agent.address, sources.clone(), Duration::from_millis(15), 240));
     }
     let mut answers = Vec::new();
-    while let Some(some) = pushing.join_next().await {
-        answers.extend(some??);
+    while let Some(batch) = pushing.join_next().await {
+        answers.extend(batch??);
     }
     assert_eq!(answers.len(), 720, "each push has an answer");
-    let mut made: BTreeMap<u64, usize> = BTreeMap::new();
+    let mut created: BTreeMap<u64, usize> = BTreeMap::new();
     let mut refused: BTreeMap<String, usize> = BTreeMap::new();
-    for (which, answer) in &answers {
+    for (index, answer) in &answers {
         match answer {
             Ok(push) if !push.joined => {
-                ensure!(made.insert(push.rollout, *which).is_none(), "{push:?} was made twice");
+                ensure!(created.insert(push.rollout, *index).is_none(), "{push:?} was made twice");
             }
             Ok(_) => (),
             Err(refusal) => {
-                ensure!(exit_of(refusal).is_some(), "no word on what to exit with: {refusal:?}");
+                ensure!(exit_of(refusal).is_some(), "the refusal has no exit code: {refusal:?}");
                 *refused.entry(format!("{:?}: {}", refusal.code(), refusal.message())).or_default() += 1;
             }
         }
     }
-    eprintln!("{} rollouts were made; refused: {refused:#?}", made.len());
-    for (which, push) in answers.iter().filter_map(|(which, answer)| Some((which, answer.as_ref().ok()?))) {
-        ensure!(made.get(&push.rollout) == Some(which), "{push:?} joined what nobody had made of {which}");
+    eprintln!("{} rollouts were made; refused: {refused:#?}", created.len());
+    for (index, push) in answers.iter().filter_map(|(index, answer)| Some((index, answer.as_ref().ok()?))) {
+        ensure!(created.get(&push.rollout) == Some(index), "{push:?} joined a rollout that was not created for source {index}");
     }
-    // One after the other has taken the place of what was there; the last one ends well.
-    let last = *made.keys().next_back().context("a rollout")?;
+    // Each rollout superseded the previous one, and the last one completes.
+    let last = *created.keys().next_back().context("a rollout")?;
     let push =
         answers.iter().find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
     let push = push.context("the last push")?.clone();
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    stage.all_on(&push.release.context("a release")?.id).await?;
-    let history = stage.history_at(0).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    fixture.all_on(&push.release.context("a release")?.id).await?;
+    let history = fixture.history_at(0).await?;
     let open: BTreeSet<u64> =
         history.iter().filter(|past| past.ended_ms.is_none()).map(|past| past.id).collect();
     assert!(open.is_empty(), "all rollouts have ended: {open:?}");
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    let after = memory_mib(stage.fleet.pid(0)?)?;
-    ensure!(after < before + GROWTH_MIB, "an agent grew from {before} to {after} MiB");
-    within("an agent answers", async || stage.fleet.status_of(1).await.ok()).await?;
+    let after = memory_mib(fixture.fleet.pid(0)?)?;
+    ensure!(after < before + MAX_GROWTH_MIB, "an agent grew from {before} to {after} MiB");
+    poll_until("an agent answers", async || fixture.fleet.status_of(1).await.ok()).await?;
     Ok(())
 }

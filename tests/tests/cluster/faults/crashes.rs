@@ -1,229 +1,229 @@
-//! Agents, leaders, holders and keepers that die, stop or fall silent: no step is repeated or skipped, and nobody's request fails.
+//! Agents and keepers that crash, stop or hang. No step is repeated or skipped, and no request fails.
 
 use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{OneDaemon, PATIENCE, Stage, keeper_of, phase_of, policy, service_pid, signal, web, within};
+use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, keeper_of, phase_of, policy, service_pid, signal, web, poll_until};
 
-/// Fleets that are tried.
-const TRIES: usize = 6;
+/// Each attempt uses a new fleet.
+const MAX_ATTEMPTS: usize = 6;
 
-/// How often a host's change got to this phase.
-fn times(events: &[v1::Event], name: &str, phase: HostPhase) -> usize {
+/// Counts how often a host entered `phase`.
+fn phase_count(events: &[v1::Event], name: &str, phase: HostPhase) -> usize {
     let moved = |event: &&v1::Event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == phase);
     events.iter().filter(|event| event.host.as_deref() == Some(name)).filter(moved).count()
 }
 
-/// Kills the agent of the host that has the slot, once it is in `phase`, and starts it again. On a busy machine a short phase can be over before that:
-/// then another fleet is tried.
-async fn the_holder_dies_while(phase: HostPhase) -> Result<()> {
-    for _ in 0..TRIES {
-        if dies_in_time(phase).await? {
+/// Kills and restarts the slot holder's agent during `phase`. On a busy machine a short phase can end before the kill,
+/// so this retries with a new fleet.
+async fn crash_holder_during(phase: HostPhase) -> Result<()> {
+    for _ in 0..MAX_ATTEMPTS {
+        if try_crash_holder(phase).await? {
             return Ok(());
         }
     }
-    bail!("each of {TRIES} holders was killed too late")
+    bail!("each of {MAX_ATTEMPTS} holders was killed too late")
 }
 
-/// Whether the holder was still in `phase`.
-async fn dies_in_time(phase: HostPhase) -> Result<bool> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    // The phase that is looked for is long enough to be met; a drain is, by the load's long requests. What is verified from the begin of the
-    // drain on is so large that it takes longer than that.
+/// Returns whether the holder was still in `phase` when it was killed.
+async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    // Make the target phase long enough to hit. The load's slow requests already prolong the drain. For `Starting`,
+    // padding makes the release's verification, which begins with the drain, outlast it.
     let recipe = Recipe {
         start_ms: if phase == HostPhase::Probing { 1000 } else { 100 },
         padding_bytes: if phase == HostPhase::Starting { 64 << 20 } else { 0 },
         ..Recipe::good("release-2")
     };
-    let source = stage.release(&recipe)?;
+    let source = fixture.release(&recipe)?;
     let soak_ms = if phase == HostPhase::Soaking { 1000 } else { 200 };
-    let push = stage.push(&source, v1::Policy { soak_ms: Some(soak_ms), ..policy() }).await?;
-    let mut watch = stage.watch(&push);
+    let push = fixture.push(&source, v1::Policy { soak_ms: Some(soak_ms), ..policy() }).await?;
+    let mut watch = fixture.watch(&push);
     let holder = watch.until_phase(phase).await?;
-    let number = stage.number(&holder)?;
-    stage.fleet.kill(number)?;
-    let witness = stage.other_than(&[number])?;
-    let status = stage.wait_at(witness, "a leader answers", |status| !status.stale).await?;
+    let number = fixture.number(&holder)?;
+    fixture.fleet.kill(number)?;
+    let witness = fixture.other_than(&[number])?;
+    let status = fixture.wait_at(witness, "a leader answers", |status| !status.stale).await?;
     if phase_of(&status, &holder) != phase {
         return Ok(false);
     }
     let started = matches!(phase, HostPhase::Probing | HostPhase::Soaking);
-    let pid = if started { Some(service_pid(&stage.fleet.agents[number])?) } else { None };
-    stage.fleet.start(number)?;
+    let pid = if started { Some(service_pid(&fixture.fleet.agents[number])?) } else { None };
+    fixture.fleet.start(number)?;
 
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
     let release = push.release.context("a release")?.id;
-    stage.all_on(&release).await?;
+    fixture.all_on(&release).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()), "{}", watch.seen());
-    assert_eq!(stage.migrations_of("release-2"), 1);
-    assert_eq!(stage.answers().await?, vec![release; 3]);
+    assert_eq!(fixture.migrations_of("release-2"), 1);
+    assert_eq!(fixture.answers().await?, vec![release; 3]);
     if let Some(pid) = pid {
-        assert_eq!(service_pid(&stage.fleet.agents[number])?, pid, "what was started is not started again");
+        assert_eq!(service_pid(&fixture.fleet.agents[number])?, pid, "the service must not restart");
     }
     for step in [HostPhase::Draining, HostPhase::Stopping, HostPhase::Starting, HostPhase::Soaking] {
-        assert_eq!(times(&watch.events, &holder, step), 1, "{}:{}", step.as_str_name(), watch.seen());
+        assert_eq!(phase_count(&watch.events, &holder, step), 1, "{}:{}", step.as_str_name(), watch.seen());
     }
     Ok(true)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_dies_while_it_drains_goes_on_where_it_was() -> Result<()> {
-    the_holder_dies_while(HostPhase::Draining).await
+async fn holder_resumes_after_crash_while_draining() -> Result<()> {
+    crash_holder_during(HostPhase::Draining).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_dies_while_it_starts_goes_on_where_it_was() -> Result<()> {
-    the_holder_dies_while(HostPhase::Starting).await
+async fn holder_resumes_after_crash_while_starting() -> Result<()> {
+    crash_holder_during(HostPhase::Starting).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_dies_while_it_probes_goes_on_where_it_was() -> Result<()> {
-    the_holder_dies_while(HostPhase::Probing).await
+async fn holder_resumes_after_crash_while_probing() -> Result<()> {
+    crash_holder_during(HostPhase::Probing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_dies_while_it_soaks_goes_on_where_it_was() -> Result<()> {
-    the_holder_dies_while(HostPhase::Soaking).await
+async fn holder_resumes_after_crash_while_soaking() -> Result<()> {
+    crash_holder_during(HostPhase::Soaking).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_rollout_goes_on_under_another_leader_when_its_leader_dies() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let leader = stage.leader().await?;
-    let source = stage.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch_without(&push, &[leader]);
+async fn rollout_survives_leader_crash() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let leader = fixture.leader().await?;
+    let source = fixture.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch_without(&push, &[leader]);
     watch.until_phase(HostPhase::Probing).await?;
-    stage.fleet.kill(leader)?;
-    stage.another_leads(leader).await?;
-    stage.fleet.start(leader)?;
+    fixture.fleet.kill(leader)?;
+    fixture.wait_for_new_leader(leader).await?;
+    fixture.fleet.start(leader)?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(stage.migrations_of("release-2"), 1);
-    for agent in &stage.fleet.agents {
-        assert_eq!(times(&watch.events, &agent.host, HostPhase::Starting), 1, "{}", watch.seen());
+    assert_eq!(fixture.migrations_of("release-2"), 1);
+    for agent in &fixture.fleet.agents {
+        assert_eq!(phase_count(&watch.events, &agent.host, HostPhase::Starting), 1, "{}", watch.seen());
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollout_goes_on_when_all_agents_died_at_once() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let source = stage.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch(&push);
+async fn rollout_survives_crash_of_all_agents() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let source = fixture.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch(&push);
     watch.until_phase(HostPhase::Probing).await?;
     for number in 0..3 {
-        stage.fleet.kill(number)?;
+        fixture.fleet.kill(number)?;
     }
-    stage.fleet.start_all()?;
+    fixture.fleet.start_all()?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(stage.migrations_of("release-2"), 1);
+    assert_eq!(fixture.migrations_of("release-2"), 1);
     assert_eq!(watch.gaps, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_outlives_its_agent_and_its_keeper_with_the_same_pid() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let before = stage.pids().await?;
-    let leader = stage.leader().await?;
+async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let before = fixture.pids().await?;
+    let leader = fixture.leader().await?;
     let mut expected = before.clone();
 
     for number in 0..3 {
-        stage.fleet.kill(number)?;
-        assert_eq!(service_pid(&stage.fleet.agents[number])?, before[&stage.fleet.agents[number].host]);
-        stage.fleet.start(number)?;
+        fixture.fleet.kill(number)?;
+        assert_eq!(service_pid(&fixture.fleet.agents[number])?, before[&fixture.fleet.agents[number].host]);
+        fixture.fleet.start(number)?;
     }
-    assert_eq!(stage.pids().await?, expected, "agents were killed, one after the other");
+    assert_eq!(fixture.pids().await?, expected, "agents were killed, one after the other");
 
-    stage.wait_at(leader, "it answers, and so handles signals", |_| true).await?;
-    let status = stage.fleet.stop(leader).await?;
+    fixture.wait_at(leader, "the agent is ready to handle signals", |_| true).await?;
+    let status = fixture.fleet.stop(leader).await?;
     assert!(status.success(), "{status}");
-    let host = stage.fleet.agents[leader].host.clone();
-    assert_eq!(service_pid(&stage.fleet.agents[leader])?, before[&host]);
-    stage.fleet.start(leader)?;
-    assert_eq!(stage.pids().await?, expected, "an agent was stopped in order");
+    let host = fixture.fleet.agents[leader].host.clone();
+    assert_eq!(service_pid(&fixture.fleet.agents[leader])?, before[&host]);
+    fixture.fleet.start(leader)?;
+    assert_eq!(fixture.pids().await?, expected, "an agent was stopped gracefully");
 
-    let agent = &stage.fleet.agents[0];
+    let agent = &fixture.fleet.agents[0];
     let keeper = keeper_of(agent)?;
     signal(keeper, Signal::KILL)?;
     let renewed =
-        within("another keeper has the service", async || keeper_of(agent).ok().filter(|now| *now != keeper));
+        poll_until("another keeper has the service", async || keeper_of(agent).ok().filter(|now| *now != keeper));
     renewed.await?;
-    assert_eq!(stage.pids().await?, expected, "a keeper was killed");
+    assert_eq!(fixture.pids().await?, expected, "a keeper was killed");
 
-    // The one whose keeper is another's child now is changed like the others.
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push(&source, policy()).await?;
-    let ended = stage.watch(&push).ended().await?;
+    // The host with the replaced keeper updates like the others.
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push(&source, policy()).await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    expected = stage.pids().await?;
+    expected = fixture.pids().await?;
     assert!(before.iter().all(|(host, pid)| expected[host] != *pid), "{before:?} {expected:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_leader_that_is_stopped_in_order_hands_over_without_an_election() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let leader = stage.leader().await?;
-    let witness = stage.other_than(&[leader])?;
+async fn stopping_leader_hands_over_without_election() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let leader = fixture.leader().await?;
+    let witness = fixture.other_than(&[leader])?;
     // From here on an election takes longer than this test waits.
     for number in (0..3).filter(|number| *number != leader) {
-        stage.fleet.stop(number).await?;
-        let config = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config);
+        fixture.fleet.stop(number).await?;
+        let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
         config.replace("election_min = \"800ms\"", "election_min = \"9m\"")?;
         config.replace("election_max = \"1500ms\"", "election_max = \"10m\"")?;
-        stage.fleet.start(number)?;
-        stage.wait_at(number, "it follows again", |status| !status.stale).await?;
+        fixture.fleet.start(number)?;
+        fixture.wait_at(number, "the host follows again", |status| !status.stale).await?;
     }
-    assert_eq!(stage.leader().await?, leader);
-    let status = stage.fleet.stop(leader).await?;
+    assert_eq!(fixture.leader().await?, leader);
+    let status = fixture.fleet.stop(leader).await?;
     assert!(status.success(), "{status}");
-    stage.another_leads(leader).await?;
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push_at(witness, &source, Some(policy())).await??;
-    // A host that is away when a release is pushed is out, and that is all the budget; it is back, and the rollout goes on.
-    stage.fleet.start(leader)?;
-    let ended = stage.watch(&push).ended().await?;
+    fixture.wait_for_new_leader(leader).await?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push_at(witness, &source, Some(policy())).await??;
+    // The stopped host uses up the unavailability budget, so the rollout continues only once it is back.
+    fixture.fleet.start(leader)?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_falls_silent_keeps_its_slot_and_a_hold_names_it() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let source = stage.release(&Recipe { start_ms: 800, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch(&push);
+async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let source = fixture.release(&Recipe { start_ms: 800, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch(&push);
     let holder = watch.until_phase(HostPhase::Probing).await?;
-    let number = stage.number(&holder)?;
-    stage.fleet.signal(number, Signal::STOP)?;
-    let witness = stage.other_than(&[number])?;
+    let number = fixture.number(&holder)?;
+    fixture.fleet.signal(number, Signal::STOP)?;
+    let witness = fixture.other_than(&[number])?;
     let named = |status: &v1::StatusResponse| {
         web(status).is_some_and(|web| {
             let silent =
@@ -233,22 +233,22 @@ async fn a_holder_that_falls_silent_keeps_its_slot_and_a_hold_names_it() -> Resu
             })
         })
     };
-    let status = stage.wait_at(witness, "a hold names the silent holder", named).await?;
+    let status = fixture.wait_at(witness, "a hold names the silent holder", named).await?;
     let web = web(&status).context("the service")?;
     assert_eq!(
         web.slots.as_ref().context("slots")?.holders,
         std::slice::from_ref(&holder),
-        "nobody else has a slot"
+        "no other host may hold a slot"
     );
     let hold = web.holds.iter().find(|hold| hold.name == "host_silent").context("the hold")?;
-    assert!(hold.lasted_ms < u64::try_from(PATIENCE.as_millis())?, "since when: {hold:#?}");
+    assert!(hold.lasted_ms < u64::try_from(WAIT_TIMEOUT.as_millis())?, "implausible duration: {hold:#?}");
 
-    stage.fleet.signal(number, Signal::CONT)?;
-    let mut watch = stage.watch(&push);
+    fixture.fleet.signal(number, Signal::CONT)?;
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    assert_eq!(times(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.seen());
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    assert_eq!(phase_count(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.seen());
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())

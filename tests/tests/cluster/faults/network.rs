@@ -1,4 +1,4 @@
-//! Networks that fail between the agents: the rollout goes on when they are whole again, and keeps its word. Nobody's request fails.
+//! Network faults between agents. The rollout finishes correctly once the network heals, and no request fails.
 
 use std::time::Duration;
 
@@ -8,127 +8,126 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{Disturbed, Stage, Wires, client, host, policy, web, within};
+use tests::{RolloutUnderLoad, TestFleet, Network, client, host, policy, web, poll_until};
 use tonic::Code;
 
-/// A release whose probing lasts long enough to be met.
-fn slow() -> Recipe {
+/// A release that starts slowly enough to inject a fault while it is probed.
+fn slow_release() -> Recipe {
     Recipe { start_ms: 1200, ..Recipe::good("release-2") }
 }
 
-/// Pushes to a fleet of three, does something to its leader in the middle, and has it healed when another one leads.
-async fn the_leader_is_lost_by(what: fn(&Wires, usize)) -> Result<()> {
-    let (mut stage, wires) = Stage::wired(3).await?;
-    let leader = stage.leader().await?;
-    let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
+/// Applies `fault` to the leader during a rollout, and heals the network once another host leads.
+async fn disconnect_leader(fault: fn(&Network, usize)) -> Result<()> {
+    let (mut fixture, network) = TestFleet::proxied(3).await?;
+    let leader = fixture.leader().await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
     rollout.watch.until_phase(HostPhase::Probing).await?;
-    what(&wires, leader);
-    stage.another_leads(leader).await?;
-    wires.heal();
-    rollout.ends_as_promised(&mut stage).await?;
+    fault(&network, leader);
+    fixture.wait_for_new_leader(leader).await?;
+    network.heal();
+    rollout.verify_outcome(&mut fixture).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_cut_off_is_replaced_and_the_rollout_goes_on() -> Result<()> {
-    the_leader_is_lost_by(Wires::cut).await
+async fn isolated_leader_is_replaced() -> Result<()> {
+    disconnect_leader(Network::cut).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_leader_that_hears_and_is_not_heard_is_replaced_and_the_rollout_goes_on() -> Result<()> {
-    the_leader_is_lost_by(Wires::mute).await
+async fn leader_that_cannot_send_is_replaced() -> Result<()> {
+    disconnect_leader(Network::block_outgoing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_and_the_rollout_goes_on() -> Result<()> {
-    the_leader_is_lost_by(Wires::deafen).await
+async fn leader_that_cannot_receive_is_replaced() -> Result<()> {
+    disconnect_leader(Network::block_incoming).await
 }
 
-/// Pushes to a fleet of three and cuts the holder off while it probes; waits until its service is on `ends_on`, all alone, and a hold
-/// names it.
-async fn the_holder_is_cut_off(recipe: Recipe) -> Result<()> {
+/// Isolates the slot holder while it is probing. Checks that a hold names it, and that it finishes or reverts alone.
+async fn isolate_holder(recipe: Recipe) -> Result<()> {
     let bad = recipe.bad.is_some();
-    let (mut stage, wires) = Stage::wired(3).await?;
-    let before = stage.answers().await?.pop().context("a host")?;
+    let (mut fixture, network) = TestFleet::proxied(3).await?;
+    let before = fixture.answers().await?.pop().context("a host")?;
     let policy = v1::Policy { healthy_deadline_ms: Some(2500), ..policy() };
-    let mut rollout = Disturbed::push(&mut stage, recipe, policy).await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
     let holder = rollout.watch.until_phase(HostPhase::Probing).await?;
-    let number = stage.number(&holder)?;
-    wires.cut(number);
-    let witness = stage.other_than(&[number])?;
+    let number = fixture.number(&holder)?;
+    network.cut(number);
+    let witness = fixture.other_than(&[number])?;
     let named = |status: &v1::StatusResponse| {
         let silent = |hold: &v1::Hold| hold.name == "host_silent" && hold.host.as_deref() == Some(&*holder);
         !status.stale && web(status).is_some_and(|web| web.holds.iter().any(silent))
     };
-    let status = stage.wait_at(witness, "a hold names the holder that was cut off", named).await?;
+    let status = fixture.wait_at(witness, "a hold names the holder that was cut off", named).await?;
     let slots = web(&status).and_then(|web| web.slots.clone()).context("slots")?;
-    assert_eq!(slots.holders, std::slice::from_ref(&holder), "nobody else has a slot");
+    assert_eq!(slots.holders, std::slice::from_ref(&holder), "no other host may hold a slot");
     let last = if bad { before } else { rollout.release()? };
-    let ip = stage.fleet.agents[number].address.ip();
-    within("the holder has finished alone", async || tests::answer(ip).await.ok().filter(|now| *now == last))
+    let ip = fixture.fleet.agents[number].address.ip();
+    poll_until("the holder has finished alone", async || tests::answer(ip).await.ok().filter(|now| *now == last))
         .await?;
-    wires.heal();
-    rollout.ends_as_promised(&mut stage).await?;
-    let status = stage.fleet.status().await?;
+    network.heal();
+    rollout.verify_outcome(&mut fixture).await?;
+    let status = fixture.fleet.status().await?;
     assert!(host(&status, &holder).is_some_and(|host| host.change.is_none()), "{status:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_is_cut_off_finishes_under_its_own_grant() -> Result<()> {
-    the_holder_is_cut_off(slow()).await
+async fn isolated_holder_finishes_its_change() -> Result<()> {
+    isolate_holder(slow_release()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_holder_that_is_cut_off_with_a_bad_release_reverts_under_its_own_grant() -> Result<()> {
-    the_holder_is_cut_off(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }).await
+async fn isolated_holder_reverts_a_bad_release() -> Result<()> {
+    isolate_holder(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_agent_that_has_not_seen_a_push_does_not_deny_its_rollout() -> Result<()> {
-    let (mut stage, wires) = Stage::wired(3).await?;
-    let leader = stage.leader().await?;
-    let behind = stage.other_than(&[leader])?;
-    wires.cut(behind);
-    let release = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push_at(leader, &release, Some(policy())).await??;
+async fn lagging_agent_does_not_deny_an_unseen_rollout() -> Result<()> {
+    let (mut fixture, network) = TestFleet::proxied(3).await?;
+    let leader = fixture.leader().await?;
+    let behind = fixture.other_than(&[leader])?;
+    network.cut(behind);
+    let release = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push_at(leader, &release, Some(policy())).await??;
     let request = v1::WatchRequest { service: SERVICE.into(), rollout: Some(push.rollout), after: None };
-    let refused = client(stage.fleet.agents[behind].address).await?.watch(request).await.err();
-    let refused = refused.context("it told of a rollout that it cannot know")?;
+    let refused = client(fixture.fleet.agents[behind].address).await?.watch(request).await.err();
+    let refused = refused.context("the agent accepted a watch of an unseen rollout")?;
     assert_eq!((refused.code(), tests::exit_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
-    assert!(refused.message().contains(&stage.fleet.agents[leader].host), "who is missing: {refused}");
+    assert!(refused.message().contains(&fixture.fleet.agents[leader].host), "the error should name the leader: {refused}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn two_hundred_milliseconds_on_every_way_slow_a_rollout_and_break_nothing() -> Result<()> {
-    let (mut stage, wires) = Stage::wired(3).await?;
-    wires.delay(Duration::from_millis(200));
+async fn rollout_tolerates_200_ms_of_latency() -> Result<()> {
+    let (mut fixture, network) = TestFleet::proxied(3).await?;
+    network.delay(Duration::from_millis(200));
     let policy = v1::Policy { max_unavailable: Some(2), ..policy() };
-    let rollout = Disturbed::push(&mut stage, Recipe::good("release-2"), policy).await?;
-    rollout.ends_as_promised(&mut stage).await?;
+    let rollout = RolloutUnderLoad::push(&mut fixture, Recipe::good("release-2"), policy).await?;
+    rollout.verify_outcome(&mut fixture).await?;
     Ok(())
 }
 
-/// Voters that do not lead keep no connections to each other, and a new one takes longer here than a vote is waited for.
+/// Followers keep no connections to each other, and with this latency connecting takes longer than the vote timeout.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn voters_that_are_far_apart_elect_a_leader_over_new_connections() -> Result<()> {
-    let (mut stage, wires) = Stage::wired(3).await?;
-    let leader = stage.leader().await?;
-    let other = stage.other_than(&[leader])?;
-    let lost = stage.fleet.agents[leader].host.clone();
-    wires.delay(Duration::from_millis(200));
-    stage.fleet.kill(leader)?;
-    wires.tear();
-    let is_led = |status: &v1::StatusResponse| {
+async fn election_succeeds_over_slow_new_connections() -> Result<()> {
+    let (mut fixture, network) = TestFleet::proxied(3).await?;
+    let leader = fixture.leader().await?;
+    let other = fixture.other_than(&[leader])?;
+    let lost = fixture.fleet.agents[leader].host.clone();
+    network.delay(Duration::from_millis(200));
+    fixture.fleet.kill(leader)?;
+    network.reset_connections();
+    let has_new_leader = |status: &v1::StatusResponse| {
         !status.stale && status.leader.as_ref().is_some_and(|leader| *leader != lost)
     };
-    stage.wait_at(other, "another one leads", is_led).await.map(drop)
+    fixture.wait_at(other, "another host leads", has_new_leader).await.map(drop)
 }

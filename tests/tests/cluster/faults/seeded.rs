@@ -1,6 +1,7 @@
-//! Blows at seeded random moments of good and bad rollouts under load. A few seeds here; `cargo xtask soak` plays more of them.
+//! Faults at seeded random moments of good and bad rollouts under load.
 //!
-//! Promise: each test takes the seed of `DEPLOYINATOR_SEED` in place of its own ones, and says which seed failed.
+//! Each test runs a few seeds, or the one in `DEPLOYINATOR_SEED`, and reports which seed failed. `cargo xtask soak`
+//! runs more of them.
 
 mod losses;
 mod user_commands;
@@ -10,79 +11,79 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use api::v1;
 use demo::releases::{Bad, Recipe};
-use tests::{Blow, Dice, Disturbed, PATIENCE, Stage, Victim, Wires, policy, seeded, with_own_mounts};
+use tests::{ProcessFault, Rng, RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, Victim, Network, policy, seeded, with_own_mounts};
 use tokio::time::{Instant, sleep};
 
-/// A release whose steps take long enough to be met by some blow.
-fn release(dice: &mut Dice, bad: Option<Bad>) -> Recipe {
+/// A release whose steps last long enough for faults to hit them.
+fn random_release(rng: &mut Rng, bad: Option<Bad>) -> Recipe {
     Recipe {
         bad,
-        start_ms: dice.pick(&[0, 200, 800]),
-        migrate_ms: dice.pick(&[0, 300, 1000]),
-        padding_bytes: dice.pick(&[0, 0, 1 << 20]),
+        start_ms: rng.pick(&[0, 200, 800]),
+        migrate_ms: rng.pick(&[0, 300, 1000]),
+        padding_bytes: rng.pick(&[0, 0, 1 << 20]),
         ..Recipe::good("release-2")
     }
 }
 
-/// The policy of the tests, with time for a release that does not get healthy to be met by blows.
-fn patient(dice: &mut Dice) -> v1::Policy {
-    v1::Policy { healthy_deadline_ms: Some(4000), soak_ms: Some(dice.pick(&[200, 600])), ..policy() }
+/// The test policy, with a health deadline long enough for faults to hit an unhealthy release.
+fn random_policy(rng: &mut Rng) -> v1::Policy {
+    v1::Policy { healthy_deadline_ms: Some(4000), soak_ms: Some(rng.pick(&[200, 600])), ..policy() }
 }
 
-async fn blows(mut dice: Dice, bad: Option<Bad>, draw: fn(&mut Dice, usize) -> Vec<Blow>) -> Result<()> {
-    let recipe = release(&mut dice, bad);
-    let policy = patient(&mut dice);
-    let blows = draw(&mut dice, 3);
-    let (mut stage, _) = Stage::serving(3).await?;
-    let mut rollout = Disturbed::push(&mut stage, recipe, policy).await?;
-    // Without its keeper nobody sees a migration end, so that an operator may have to say how it did.
+async fn run_with_faults(mut rng: Rng, bad: Option<Bad>, draw: fn(&mut Rng, usize) -> Vec<ProcessFault>) -> Result<()> {
+    let recipe = random_release(&mut rng, bad);
+    let policy = random_policy(&mut rng);
+    let faults = draw(&mut rng, 3);
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
+    // Killing a keeper can lose a migration's result, which an operator then has to resolve.
     rollout.migration_unseen =
-        blows.iter().any(|blow| matches!(blow.victim, Victim::Keeper(_) | Victim::Both(_)));
-    for blow in &blows {
-        blow.deal(&mut stage).await?;
+        faults.iter().any(|fault| matches!(fault.victim, Victim::Keeper(_) | Victim::Both(_)));
+    for fault in &faults {
+        fault.inject(&mut fixture).await?;
     }
-    rollout.watch = stage.watch(&rollout.push);
-    rollout.ends_as_promised(&mut stage).await?;
+    rollout.watch = fixture.watch(&rollout.push);
+    rollout.verify_outcome(&mut fixture).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn kills_in_a_good_rollout_change_nothing_about_its_end() -> Result<()> {
-    let name = "kills_in_a_good_rollout_change_nothing_about_its_end";
-    seeded(name, 1..=3, |dice| blows(dice, None, Blow::kills)).await
+async fn good_rollout_survives_kills() -> Result<()> {
+    let name = "good_rollout_survives_kills";
+    seeded(name, 1..=3, |rng| run_with_faults(rng, None, ProcessFault::kills)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn kills_in_a_bad_rollout_change_nothing_about_its_end() -> Result<()> {
-    let name = "kills_in_a_bad_rollout_change_nothing_about_its_end";
-    seeded(name, 1..=3, |mut dice| {
-        let bad = dice.pick(&[Bad::Health, Bad::Exit, Bad::Migrate]);
-        blows(dice, Some(bad), Blow::kills)
+async fn bad_rollout_fails_safely_despite_kills() -> Result<()> {
+    let name = "bad_rollout_fails_safely_despite_kills";
+    seeded(name, 1..=3, |mut rng| {
+        let bad = rng.pick(&[Bad::Health, Bad::Exit, Bad::Migrate]);
+        run_with_faults(rng, Some(bad), ProcessFault::kills)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn freezes_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
-    let name = "freezes_change_nothing_about_the_end_of_a_rollout";
-    seeded(name, 1..=1, |mut dice| {
-        let bad = dice.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit)]);
-        blows(dice, bad, Blow::freezes)
+async fn rollout_survives_freezes() -> Result<()> {
+    let name = "rollout_survives_freezes";
+    seeded(name, 1..=1, |mut rng| {
+        let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit)]);
+        run_with_faults(rng, bad, ProcessFault::freezes)
     })
     .await
 }
 
-/// Starts agents that ended again, as the system would, for so long.
-async fn revive(stage: &mut Stage, length: Duration) -> Result<()> {
-    let until = Instant::now() + length;
-    while Instant::now() < until {
-        for number in 0..stage.fleet.agents.len() {
-            if let Some(status) = stage.fleet.take_ended(number) {
-                eprintln!("the agent of {} ended: {status}", stage.fleet.agents[number].host);
-                stage.fleet.start(number)?;
+/// Restarts agents that exit during `length`, as systemd would.
+async fn restart_exited(fixture: &mut TestFleet, length: Duration) -> Result<()> {
+    let deadline = Instant::now() + length;
+    while Instant::now() < deadline {
+        for number in 0..fixture.fleet.agents.len() {
+            if let Some(status) = fixture.fleet.take_ended(number) {
+                eprintln!("the agent of {} ended: {status}", fixture.fleet.agents[number].host);
+                fixture.fleet.start(number)?;
             }
         }
         sleep(Duration::from_millis(200)).await;
@@ -90,90 +91,90 @@ async fn revive(stage: &mut Stage, length: Duration) -> Result<()> {
     Ok(())
 }
 
-/// The same, until all of them know a leader.
-async fn revive_all(stage: &mut Stage) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+/// Restarts agents that exit, until all of them know a leader.
+async fn restart_until_healthy(fixture: &mut TestFleet) -> Result<()> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        revive(stage, Duration::from_millis(500)).await?;
-        let mut well = 0;
-        for number in 0..stage.fleet.agents.len() {
-            well += usize::from(stage.fleet.status_of(number).await.is_ok_and(|status| !status.stale));
+        restart_exited(fixture, Duration::from_millis(500)).await?;
+        let mut healthy = 0;
+        for number in 0..fixture.fleet.agents.len() {
+            healthy += usize::from(fixture.fleet.status_of(number).await.is_ok_and(|status| !status.stale));
         }
-        if well == stage.fleet.agents.len() {
+        if healthy == fixture.fleet.agents.len() {
             return Ok(());
         }
         ensure!(
-            Instant::now() < until,
+            Instant::now() < deadline,
             demo::failure::missed_deadline("waited until all agents answer again")
         );
     }
 }
 
 /// Fills one host's disk, or makes some of it read-only, for a while.
-async fn spoil_a_disk(mut dice: Dice) -> Result<()> {
-    let bad = dice.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
-    let recipe = release(&mut dice, bad);
-    let policy = patient(&mut dice);
-    let (mut stage, mut disks) = Stage::with_disks(3).await?;
-    let mut rollout = Disturbed::push(&mut stage, recipe, policy).await?;
+async fn run_with_disk_fault(mut rng: Rng) -> Result<()> {
+    let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
+    let recipe = random_release(&mut rng, bad);
+    let policy = random_policy(&mut rng);
+    let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
+    let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
     rollout.migration_unseen = true;
-    let hit = dice.index(3);
-    sleep(dice.millis(0..=3000)).await;
-    let read_only = dice.pick(&[None, None, Some(""), Some("services"), Some("releases")]);
-    eprintln!("spoil the disk of h{}: {read_only:?}", hit + 1);
+    let victim = rng.index(3);
+    sleep(rng.millis(0..=3000)).await;
+    let read_only = rng.pick(&[None, None, Some(""), Some("services"), Some("releases")]);
+    eprintln!("break the disk of h{}: {read_only:?}", victim + 1);
     match read_only {
-        Some(below) => disks[hit].make_read_only(below)?,
-        None => disks[hit].fill()?,
+        Some(below) => disks[victim].make_read_only(below)?,
+        None => disks[victim].fill()?,
     }
-    revive(&mut stage, dice.millis(200..=5000)).await?;
-    disks[hit].mend()?;
-    revive_all(&mut stage).await?;
-    rollout.watch = stage.watch(&rollout.push);
-    rollout.ends_as_promised(&mut stage).await?;
+    restart_exited(&mut fixture, rng.millis(200..=5000)).await?;
+    disks[victim].repair()?;
+    restart_until_healthy(&mut fixture).await?;
+    rollout.watch = fixture.watch(&rollout.push);
+    rollout.verify_outcome(&mut fixture).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn spoilt_disks_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
-    let name = "spoilt_disks_change_nothing_about_the_end_of_a_rollout";
-    with_own_mounts(&format!("faults_seeded::{name}"), || seeded(name, 1..=1, spoil_a_disk)).await
+async fn rollout_survives_disk_faults() -> Result<()> {
+    let name = "rollout_survives_disk_faults";
+    with_own_mounts(|| seeded(name, 1..=1, run_with_disk_fault)).await
 }
 
-/// Cuts, mutes, parts and tears at random for some seconds, and then lets everything through.
-async fn flap(mut dice: Dice, wires: &Wires) {
-    for _ in 0..dice.number(4..=12) {
-        let host = dice.index(3);
-        match dice.number(1..=6) {
-            1 => wires.cut(host),
-            2 => wires.mute(host),
-            3 => wires.deafen(host),
-            4 => wires.part(host, (host + 1) % 3),
-            5 => wires.tear(),
-            _ => wires.delay(dice.millis(0..=150)),
+/// Injects random partitions, resets and delays for a few seconds, then heals the network.
+async fn flap(mut rng: Rng, network: &Network) {
+    for _ in 0..rng.number(4..=12) {
+        let host = rng.index(3);
+        match rng.number(1..=6) {
+            1 => network.cut(host),
+            2 => network.block_outgoing(host),
+            3 => network.block_incoming(host),
+            4 => network.partition(host, (host + 1) % 3),
+            5 => network.reset_connections(),
+            _ => network.delay(rng.millis(0..=150)),
         }
-        sleep(dice.millis(100..=1200)).await;
-        if dice.once_in(2) {
-            wires.heal();
+        sleep(rng.millis(100..=1200)).await;
+        if rng.once_in(2) {
+            network.heal();
         }
     }
-    wires.heal();
-    wires.delay(Duration::ZERO);
+    network.heal();
+    network.delay(Duration::ZERO);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn links_that_come_and_go_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
-    let name = "links_that_come_and_go_change_nothing_about_the_end_of_a_rollout";
-    seeded(name, 1..=1, |mut dice| async move {
-        let bad = dice.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
-        let recipe = release(&mut dice, bad);
-        let policy = patient(&mut dice);
-        let (mut stage, wires) = Stage::wired(3).await?;
-        let rollout = Disturbed::push(&mut stage, recipe, policy).await?;
-        flap(dice, &wires).await;
-        let events = rollout.ends_as_promised(&mut stage).await?;
-        ensure!(!events.is_empty(), "nothing happened");
+async fn rollout_survives_network_faults() -> Result<()> {
+    let name = "rollout_survives_network_faults";
+    seeded(name, 1..=1, |mut rng| async move {
+        let bad = rng.pick(&[None, None, Some(Bad::Health), Some(Bad::Exit), Some(Bad::Migrate)]);
+        let recipe = random_release(&mut rng, bad);
+        let policy = random_policy(&mut rng);
+        let (mut fixture, network) = TestFleet::proxied(3).await?;
+        let rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
+        flap(rng, &network).await;
+        let events = rollout.verify_outcome(&mut fixture).await?;
+        ensure!(!events.is_empty(), "the rollout has no events");
         Ok(())
     })
     .await

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::{Bad, Recipe};
-use tests::{Files, Stage};
+use tests::{Files, TestFleet};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -24,13 +24,13 @@ impl Job {
         job
     }
 
-    fn fetching(&self, files: &Files, file: &Path) -> Result<Self> {
+    fn with_download(&self, files: &Files, file: &Path) -> Result<Self> {
         let sum = String::from_utf8(Command::new("sha256sum").arg(file).output()?.stdout)?;
         Ok(self.with("cli-url", &files.put(file)?).with("cli-sha256", &sum[..64]))
     }
 
     /// Runs the step, and expects this exit code and these words in its summary.
-    async fn ends(&self, code: i32, words: &[&str]) -> Result<()> {
+    async fn expect_exit(&self, code: i32, words: &[&str]) -> Result<()> {
         let action = fs::read_to_string(Path::new(ROOT).join("action.yml"))?;
         let script = action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("a step")?;
         let dir = tempfile::tempdir()?;
@@ -57,40 +57,40 @@ impl Job {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Result<()> {
+async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
-    let mut stage = Stage::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
+    let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
     let files = Files::start().await?;
-    let cli = stage.fleet.cli();
+    let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
 
     // A wrapper is downloaded: the program of a debug build would take seconds to pack.
-    let program = stage.dir().join("deployinator");
-    let tarball = stage.dir().join("package.tar.gz");
+    let program = fixture.dir().join("deployinator");
+    let tarball = fixture.dir().join("package.tar.gz");
     fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
     let mut tar = Command::new("tar");
     tar.arg("-czf").arg(&tarball).args(["--transform=s,^,deployinator-1/bin/,", "deployinator"]);
-    ensure!(tar.current_dir(stage.dir()).status()?.success());
+    ensure!(tar.current_dir(fixture.dir()).status()?.success());
 
     let job = Job::default()
-        .fetching(&files, &tarball)?
-        .with("agents", &stage.fleet.agents[0].address.to_string())
+        .with_download(&files, &tarball)?
+        .with("agents", &fixture.fleet.agents[0].address.to_string())
         .with("tls", tls)
         .with("service", "web")
         .with("timeout", "100s")
-        .with("release", &stage.release(&Recipe::good("release-2"))?);
+        .with("release", &fixture.release(&Recipe::good("release-2"))?);
 
-    job.with("cli-sha256", &"0".repeat(64)).ends(64, &["the download's SHA-256 is"]).await?;
-    job.with("cli-sha256", "").ends(64, &["64 hexadecimal digits"]).await?;
-    job.with("cli-url", &format!("{}/missing", files.url())).ends(69, &["check cli-url"]).await?;
-    job.with("release", "").ends(64, &["release is required"]).await?;
-    job.with("timeout", "$(echo 1m) --help").ends(64, &["$(echo 1m) --help"]).await?;
-    assert_eq!(stage.history_at(0).await?.len(), 1, "nothing was pushed");
+    job.with("cli-sha256", &"0".repeat(64)).expect_exit(64, &["the download's SHA-256 is"]).await?;
+    job.with("cli-sha256", "").expect_exit(64, &["64 hexadecimal digits"]).await?;
+    job.with("cli-url", &format!("{}/missing", files.url())).expect_exit(69, &["check cli-url"]).await?;
+    job.with("release", "").expect_exit(64, &["release is required"]).await?;
+    job.with("timeout", "$(echo 1m) --help").expect_exit(64, &["$(echo 1m) --help"]).await?;
+    assert_eq!(fixture.history_at(0).await?.len(), 1, "nothing was pushed");
 
     let by_token = Job {
         environment: issuer.github_environment(&[("repository_id", "7")]),
@@ -99,30 +99,30 @@ async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Resul
     issuer.fail_with(&[503, 403]);
     by_token
         .with("tls", &format!("ca:demo:{tls}/ca.crt"))
-        .ends(0, &["### Deployinator: completed", "retrying in 2 s", "ci, deployer"])
+        .expect_exit(0, &["### Deployinator: completed", "retrying in 2 s", "ci, deployer"])
         .await?;
-    let bad = stage.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
-    job.fetching(&files, &program)?
+    let bad = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
+    job.with_download(&files, &program)?
         .with("release", &bad)
-        .ends(1, &["### Deployinator: failed", "migration"])
+        .expect_exit(1, &["### Deployinator: failed", "migration"])
         .await?;
-    assert_eq!(stage.history_at(0).await?.len(), 3);
+    assert_eq!(fixture.history_at(0).await?.len(), 3);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() -> Result<()> {
+async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
-    let mut stage = Stage::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let tls = format!("ca:demo:{}/h1.tls/ca.crt", stage.dir().display());
+    let mut fixture = TestFleet::headless(1, &format!("{rule}\noidc.issuer = '{}'\n", issuer.url()))?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let tls = format!("ca:demo:{}/h1.tls/ca.crt", fixture.dir().display());
     let variables = || issuer.github_environment(&[("repository_id", "7")]);
-    let mut known = tokio::process::Command::from(stage.fleet.cli());
+    let mut known = tokio::process::Command::from(fixture.fleet.cli());
     known.args(["whoami", "--oidc", "github", "--tls", &tls]).envs(variables());
-    known.env("XDG_CONFIG_HOME", stage.dir().join("job"));
+    known.env("XDG_CONFIG_HOME", fixture.dir().join("job"));
     ensure!(known.output().await?.status.success());
 
     issuer.fail_with(&[503; 100]);
@@ -130,7 +130,7 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 
     // With a new key, the job needs a token while the agent is waiting.
-    for file in fs::read_dir(stage.dir().join("job/deployinator/keys/demo"))? {
+    for file in fs::read_dir(fixture.dir().join("job/deployinator/keys/demo"))? {
         let path = file?.path();
         if path.extension().is_some_and(|extension| extension == "key") {
             fs::remove_file(path)?;
@@ -139,61 +139,61 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
     let forgotten = tokio::spawn(known.output());
 
     let files = Files::start().await?;
-    let program = stage.dir().join("deployinator");
-    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", stage.fleet.cli().get_program().display()))?;
+    let program = fixture.dir().join("deployinator");
+    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", fixture.fleet.cli().get_program().display()))?;
     Job { environment: variables(), ..Job::default() }
-        .fetching(&files, &program)?
-        .with("agents", &stage.fleet.agents[0].address.to_string())
+        .with_download(&files, &program)?
+        .with("agents", &fixture.fleet.agents[0].address.to_string())
         .with("tls", &tls)
         .with("oidc", "github")
         .with("release", "/unused")
-        .ends(69, &["### Deployinator: unavailable", "6 attempts failed", "503"])
+        .expect_exit(69, &["### Deployinator: unavailable", "6 attempts failed", "503"])
         .await?;
     let output = forgotten.await??;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(69) && said.contains("retrying in 8 s"), "{output:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(69) && stderr.contains("retrying in 8 s"), "{output:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn the_action_passes_services_and_downtime_to_the_cli() -> Result<()> {
-    let mut stage = Stage::headless(1, "[service.worker]\nport = 8180\n")?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+async fn action_passes_services_and_downtime() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "[service.worker]\nport = 8180\n")?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     let files = Files::start().await?;
-    let cli = stage.fleet.cli();
+    let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
     let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
-    let program = stage.dir().join("deployinator");
-    let policy = stage.dir().join("policy.toml");
+    let program = fixture.dir().join("deployinator");
+    let policy = fixture.dir().join("policy.toml");
     fs::write(&program, format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
     fs::write(&policy, "soak = '200ms'")?;
     for service in ["web", "worker"] {
-        tests::done(&stage, &[0], &format!("policy set {} {service}", policy.display())).await?;
+        tests::run_ok(&fixture, &[0], &format!("policy set {} {service}", policy.display())).await?;
     }
     let job = Job::default()
-        .fetching(&files, &program)?
-        .with("agents", &stage.fleet.agents[0].address.to_string())
+        .with_download(&files, &program)?
+        .with("agents", &fixture.fleet.agents[0].address.to_string())
         .with("tls", tls);
 
     for (name, services, downtime, options) in [
         ("one", "web, worker", "false", "--service=web --service=worker -- "),
         ("two", "worker\nweb\n", "true", "--service=worker --service=web --downtime -- "),
     ] {
-        let job = job.with("release", &stage.release(&Recipe::good(name))?);
-        job.with("service", services).with("downtime", downtime).ends(0, &[options]).await?;
-        assert_eq!(stage.migrations_of(name), 1);
+        let job = job.with("release", &fixture.release(&Recipe::good(name))?);
+        job.with("service", services).with("downtime", downtime).expect_exit(0, &[options]).await?;
+        assert_eq!(fixture.migrations_of(name), 1);
     }
-    let job = job.with("release", &stage.release(&Recipe::good("three"))?);
-    job.with("downtime", "yes").ends(64, &["downtime must be true or false"]).await?;
+    let job = job.with("release", &fixture.release(&Recipe::good("three"))?);
+    job.with("downtime", "yes").expect_exit(64, &["downtime must be true or false"]).await?;
     // The name is valid, so the refusal is the fleet's: it has no [system].
-    job.with("service", "@system").ends(5, &["--service=@system -- "]).await
+    job.with("service", "@system").expect_exit(5, &["--service=@system -- "]).await
 }
 
 #[tokio::test]
-async fn the_action_uses_the_cli_on_the_path_and_passes_the_release_options() -> Result<()> {
+async fn action_uses_cli_on_path_with_release_options() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let job = |path: String| {
         Job { environment: vec![("PATH".to_owned(), path)], ..Job::default() }
@@ -214,13 +214,13 @@ async fn the_action_uses_the_cli_on_the_path_and_passes_the_release_options() ->
         .with("nix-key", key)
         .with("manifest", "a b")
         .with("platform", "linux/arm64")
-        .ends(1, &[&pushed])
+        .expect_exit(1, &[&pushed])
         .await?;
-    job_with_cli.with("nix-key", "cache-1:secret").ends(64, &["must name a readable file"]).await?;
-    job_with_cli.with("cli-sha256", &"0".repeat(64)).ends(64, &["set cli-url too"]).await?;
+    job_with_cli.with("nix-key", "cache-1:secret").expect_exit(64, &["must name a readable file"]).await?;
+    job_with_cli.with("cli-sha256", &"0".repeat(64)).expect_exit(64, &["set cli-url too"]).await?;
 
     let others = env::split_paths(&env::var("PATH")?)
         .filter(|folder| !folder.join("deployinator").exists())
         .collect::<Vec<_>>();
-    job(env::join_paths(others)?.to_string_lossy().into_owned()).ends(64, &["is not on the PATH"]).await
+    job(env::join_paths(others)?.to_string_lossy().into_owned()).expect_exit(64, &["is not on the PATH"]).await
 }

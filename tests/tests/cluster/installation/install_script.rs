@@ -86,7 +86,7 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn only_a_verified_tarball_that_runs_replaces_the_programs() -> Result<()> {
+async fn only_verified_working_tarballs_are_installed() -> Result<()> {
     let site = Site::start(true).await?;
     site.install(&[], 69, "cannot download SHA256SUMS").await?;
     site.publish("other", "echo foreign")?;
@@ -119,7 +119,7 @@ async fn plain_http_needs_a_checksum() -> Result<()> {
     let sum = site.publish(ARCH, "echo first")?;
     site.install(&[], 64, "is not authenticated").await?;
     site.install(&["--sha256"], 64, "needs a value").await?;
-    assert_eq!(site.files.answered(), 0);
+    assert_eq!(site.files.request_count(), 0);
     site.install(&[&format!("--sha256={}", sum.to_uppercase())], 0, "installed first").await
 }
 

@@ -1,4 +1,4 @@
-//! The userdata of hosts, run in a folder instead of on a host: what it says when something is wrong, and that it goes on once it is not.
+//! Userdata scripts, run in a temporary folder. They report each failure, and continue once it is fixed.
 
 use std::{
     fs,
@@ -11,13 +11,13 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use fakeaws::{Control, Fault, FaultKind, NewInstance, Options, Server, Settings};
 use rustix::process::{Pid, Signal};
-use tests::{Files, signal, userdata, within};
+use tests::{Files, signal, userdata, poll_until};
 
 const CONFIG: &str = "[cluster]\nname = \"it's ${one}\"\n";
-/// Stands in for a program that would change this machine, and notes how it was called.
-const NOTES: &str = "#!/bin/sh\necho \"$(basename \"$0\") $*\" >> \"$DESTDIR/calls\"\n";
+/// Replaces a program that would change this machine, and records its arguments.
+const RECORDING_STUB: &str = "#!/bin/sh\necho \"$(basename \"$0\") $*\" >> \"$DESTDIR/calls\"\n";
 
-/// A host that is a folder, in a stand-in for AWS.
+/// A fake AWS instance whose root is a temporary folder.
 struct Host {
     dir: tempfile::TempDir,
     cloud: Server,
@@ -32,8 +32,8 @@ impl Host {
         let id = cloud.control().launch(&new).await?.id;
         let host = Self { dir: tempfile::tempdir()?, cloud, id };
         fs::create_dir(host.path("bin"))?;
-        host.program("systemctl", NOTES)?;
-        host.program("deployinatord", NOTES)?;
+        host.program("systemctl", RECORDING_STUB)?;
+        host.program("deployinatord", RECORDING_STUB)?;
         host.program("sleep", "#!/bin/sh\nexec /bin/sleep 0.1\n")?;
         Ok(host)
     }
@@ -52,37 +52,37 @@ impl Host {
         self.cloud.control()
     }
 
-    /// Starts a script as cloud-init does. What it says goes to a file.
+    /// Starts a script as cloud-init does, with its output redirected to a file.
     fn start(&self, script: &str) -> Result<Child> {
         let file = self.path("userdata");
         fs::write(&file, script)?;
         let path = format!("{}:{}", self.path("bin").display(), std::env::var("PATH")?);
-        let said = fs::File::options().create(true).append(true).open(self.path("said"))?;
+        let output = fs::File::options().create(true).append(true).open(self.path("output"))?;
         let mut command = Command::new("timeout");
         command.args(["60", "sh"]).arg(file).env("PATH", path).env("DESTDIR", self.dir.path());
         command.env("TMPDIR", self.dir.path()).env("AWS_ENDPOINT_URL", self.cloud.api_url());
         command
             .env("AWS_EC2_METADATA_SERVICE_ENDPOINT", format!("{}/{}", self.cloud.metadata_url(), self.id));
-        command.stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said);
+        command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         command.spawn().context("run userdata")
     }
 
-    async fn says(&self, words: &str) -> Result<()> {
-        within(&format!("userdata to say {words:?}"), async || self.said().contains(words).then_some(()))
+    async fn wait_for_output(&self, words: &str) -> Result<()> {
+        poll_until(&format!("userdata prints {words:?}"), async || self.output().contains(words).then_some(()))
             .await
     }
 
-    fn said(&self) -> String {
-        fs::read_to_string(self.path("said")).unwrap_or_default()
+    fn output(&self) -> String {
+        fs::read_to_string(self.path("output")).unwrap_or_default()
     }
 
-    async fn ends(&self, mut running: Child) -> Result<()> {
+    async fn wait_for_success(&self, mut running: Child) -> Result<()> {
         let status = tokio::task::spawn_blocking(move || running.wait()).await??;
-        ensure!(status.success(), "{status}: {}", self.said());
+        ensure!(status.success(), "{status}: {}", self.output());
         Ok(())
     }
 
-    /// How the stand-ins were called since the last time.
+    /// Returns and clears the calls that the stubs have recorded.
     fn calls(&self) -> String {
         let calls = fs::read_to_string(self.path("calls")).unwrap_or_default();
         let _ = fs::remove_file(self.path("calls"));
@@ -90,16 +90,16 @@ impl Host {
     }
 }
 
-/// Ends a run: `timeout` passes the signal on.
+/// Stops a script. `timeout` forwards the signal.
 fn stop(mut running: Child) -> Result<()> {
     signal(Pid::from_child(&running), Signal::TERM)?;
-    running.wait().map(drop).context("wait for its end")
+    running.wait().map(drop).context("wait for the script")
 }
 
-fn done(command: &mut Command) -> Result<Output> {
-    let said = command.output().with_context(|| format!("run {command:?}"))?;
-    ensure!(said.status.success(), "{command:?}: {said:?}");
-    Ok(said)
+fn run_checked(command: &mut Command) -> Result<Output> {
+    let output = command.output().with_context(|| format!("run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {output:?}");
+    Ok(output)
 }
 
 /// A package with one program, and its SHA-256.
@@ -110,8 +110,8 @@ fn package(dir: &Path, program: &str) -> Result<(PathBuf, String)> {
     fs::write(bin.join("deployinatord"), program)?;
     let mut tar = Command::new("tar");
     tar.args(["-czf"]).arg(&file).args(["--transform=s,^,deployinator-1/,", "-C"]).arg(dir.join("made"));
-    done(tar.arg("bin/deployinatord"))?;
-    let sum = String::from_utf8(done(Command::new("sha256sum").arg(&file))?.stdout)?;
+    run_checked(tar.arg("bin/deployinatord"))?;
+    let sum = String::from_utf8(run_checked(Command::new("sha256sum").arg(&file))?.stdout)?;
     Ok((file, sum[..64].to_owned()))
 }
 
@@ -121,24 +121,24 @@ fn script(url: &str, sum: &str) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_package_from_a_web_server_is_installed_once_though_its_first_download_breaks_off() -> Result<()> {
+async fn package_installs_once_despite_truncated_download() -> Result<()> {
     let host = Host::new(None).await?;
     let files = Files::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let script = script(&files.put(&file)?, &sum)?;
-    files.break_off(1);
-    host.ends(host.start(&script)?).await?;
-    assert!(host.said().contains("tries again in 2 s"), "{}", host.said());
+    files.truncate_responses(1);
+    host.wait_for_success(host.start(&script)?).await?;
+    assert!(host.output().contains("tries again in 2 s"), "{}", host.output());
     assert_eq!(fs::read_to_string(host.path("etc/deployinator/20-fleet.toml"))?, format!("{CONFIG}\n"));
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     let started = "deployinatord check\nsystemctl daemon-reload\nsystemctl enable deployinatord\nsystemctl restart deployinatord\n";
     assert_eq!(host.calls(), format!("{started}deployinatord check --help\n"));
-    assert!(!host.said().contains("join"), "an agent without --connect cannot tell");
+    assert!(!host.output().contains("join"), "an agent without --connect cannot tell");
 
-    // What was changed since then stays, and the agent is left alone.
+    // A second run keeps later changes, and does not restart the agent.
     fs::write(host.path("usr/local/bin/deployinatord"), "newer")?;
-    host.ends(host.start(&script)?).await?;
-    assert!(host.said().ends_with("this host is set up already\n"), "{}", host.said());
+    host.wait_for_success(host.start(&script)?).await?;
+    assert!(host.output().ends_with("this host is set up already\n"), "{}", host.output());
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "newer");
     assert_eq!(host.calls(), "");
     Ok(())
@@ -146,47 +146,47 @@ async fn a_package_from_a_web_server_is_installed_once_though_its_first_download
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn each_reason_why_s3_gives_no_package_is_told_and_ends_with_its_cause() -> Result<()> {
+async fn s3_errors_are_reported_and_retried() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let fault = Fault::of("imds:api/token", FaultKind::Drop);
     host.cloud().add_fault(&fault).await?;
     let running = host.start(&script("s3://packages/a/package.tar.gz", &sum)?)?;
-    host.says("no instance metadata at http://").await?;
-    host.says("raise their hop limit to 2").await?;
+    host.wait_for_output("no instance metadata at http://").await?;
+    host.wait_for_output("raise their hop limit to 2").await?;
     host.cloud().clear_faults().await?;
-    host.says("answered 404 NoSuchBucket").await?;
+    host.wait_for_output("answered 404 NoSuchBucket").await?;
     host.cloud().add_fault(&Fault::of("s3:GetObject", FaultKind::Denied)).await?;
     host.cloud().put_object("packages", "a/package.tar.gz", b"another".to_vec()).await?;
-    host.says("answered 403 AccessDenied: let this host read it; in S3, its role needs s3:GetObject").await?;
+    host.wait_for_output("answered 403 AccessDenied: let this host read it; in S3, its role needs s3:GetObject").await?;
     host.cloud().clear_faults().await?;
-    // With another secret key than that of its role.
+    // Sign the request with the wrong secret key.
     host.program("curl", "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n")?;
-    host.says("answered 403 SignatureDoesNotMatch: offer it by https:// if this stays so").await?;
+    host.wait_for_output("answered 403 SignatureDoesNotMatch: offer it by https:// if this stays so").await?;
     fs::remove_file(host.path("bin/curl"))?;
-    host.says(&format!("and not {sum}: upload that package again")).await?;
-    assert!(!host.path("usr").exists(), "it was installed all the same");
+    host.wait_for_output(&format!("and not {sum}: upload that package again")).await?;
+    assert!(!host.path("usr").exists(), "the package was installed despite a wrong checksum");
     host.cloud().put_object("packages", "a/package.tar.gz", fs::read(file)?).await?;
-    host.ends(running).await?;
+    host.wait_for_success(running).await?;
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_key_in_s3_may_have_characters_that_need_escaping() -> Result<()> {
+async fn s3_keys_are_escaped() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
     let key = "encoded=1/v=1+2/a,b;c@d:(e)!*$&~_-'/package.tar.gz";
     host.cloud().put_object("packages", key, fs::read(file)?).await?;
-    host.ends(host.start(&script(&format!("s3://packages/{}", key.replacen('=', "%3D", 1)), &sum)?)?).await?;
+    host.wait_for_success(host.start(&script(&format!("s3://packages/{}", key.replacen('=', "%3D", 1)), &sum)?)?).await?;
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
+async fn interrupted_install_finishes_on_next_boot() -> Result<()> {
     let host = Host::new(None).await?;
     let files = Files::start().await?;
     let (file, sum) = package(host.dir.path(), "one")?;
@@ -194,19 +194,19 @@ async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
     fs::create_dir_all(&each_boot)?;
     let url = format!("{}/releases/package.tar.gz", files.url());
     let first = host.start(&script(&url, &sum)?)?;
-    host.says("answered 404").await?;
+    host.wait_for_output("answered 404").await?;
     stop(first)?;
     files.put(&file)?;
     let next = each_boot.join("deployinator");
-    host.ends(host.start(&fs::read_to_string(&next)?)?).await?;
-    assert!(!next.exists(), "it is run at each boot for ever");
+    host.wait_for_success(host.start(&fs::read_to_string(&next)?)?).await?;
+    assert!(!next.exists(), "the per-boot script was not removed");
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_host_reports_failing_steps_until_it_has_joined() -> Result<()> {
+async fn host_reports_failing_steps_until_it_has_joined() -> Result<()> {
     const AGENT: &str = r#"#!/bin/sh
 case $2 in
 --help) echo "  --connect" ;;
@@ -219,46 +219,46 @@ esac"#;
         let (file, sum) = package(host.dir.path(), "one")?;
         let script = script(&files.put(&file)?, &sum)?;
         let running = host.start(&script)?;
-        host.says("deployinator: failed: inventory: denied").await?;
+        host.wait_for_output("deployinator: failed: inventory: denied").await?;
         if is_fixed {
             fs::write(host.path("allowed"), "")?;
         }
-        host.ends(running).await?;
-        let said = host.said();
-        assert_eq!(said.contains("has joined"), is_fixed, "{said}");
-        assert!(said.matches("failed: ").count() == 1 && !said.contains("ok: "), "{said}");
+        host.wait_for_success(running).await?;
+        let output = host.output();
+        assert_eq!(output.contains("has joined"), is_fixed, "{output}");
+        assert!(output.matches("failed: ").count() == 1 && !output.contains("ok: "), "{output}");
         // A failed check must not make the next boot install the package again.
-        host.ends(host.start(&script)?).await?;
-        assert!(host.said().ends_with("this host is set up already\n"), "{}", host.said());
+        host.wait_for_success(host.start(&script)?).await?;
+        assert!(host.output().ends_with("this host is set up already\n"), "{}", host.output());
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn what_can_never_work_is_refused_at_once() -> Result<()> {
+async fn bad_package_type_and_missing_role_are_reported() -> Result<()> {
     let host = Host::new(None).await?;
     let mut running = host.start(&script("https://example.com/deployinator.rpm?x=1", "0")?)?;
-    ensure!(running.wait()?.code() == Some(1), "{}", host.said());
-    assert!(host.said().contains("deployinator.rpm: package_url must end in .deb or .tar.gz"));
+    ensure!(running.wait()?.code() == Some(1), "{}", host.output());
+    assert!(host.output().contains("deployinator.rpm: package_url must end in .deb or .tar.gz"));
     assert!(!host.path("etc").exists());
 
     let running = host.start(&script("s3://packages/package.tar.gz", "0")?)?;
-    host.says("this instance has no role: give it an instance profile").await?;
+    host.wait_for_output("this instance has no role: give it an instance profile").await?;
     stop(running)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<()> {
+async fn nixos_switches_once_to_system_named_in_s3() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let profiles = host.path("nix/var/nix/profiles");
     let system = host.path("built");
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
-    host.program("nix-env", &format!("{NOTES}[ -e \"$DESTDIR/cache\" ]\n"))?;
-    host.program("switch-to-configuration", NOTES)?;
+    host.program("nix-env", &format!("{RECORDING_STUB}[ -e \"$DESTDIR/cache\" ]\n"))?;
+    host.program("switch-to-configuration", RECORDING_STUB)?;
     fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
     let variables = [
         ("config", CONFIG),
@@ -269,12 +269,12 @@ async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<(
     let script = userdata("nixos.sh.tftpl", &variables)?;
     host.cloud().put_object("ci", "system", b"nothing\n".to_vec()).await?;
     let running = host.start(&script)?;
-    host.says("s3://ci/system: names no store path").await?;
-    let word = br#"[{"drvPath":"/nix/store/a-system.drv","outputs":{"out":"/nix/store/b-system"}}]"#;
-    host.cloud().put_object("ci", "system", word.to_vec()).await?;
-    host.says("is it in https://one s3://two, signed by one of one-1:a= two-1:b=").await?;
+    host.wait_for_output("s3://ci/system: names no store path").await?;
+    let build_result = br#"[{"drvPath":"/nix/store/a-system.drv","outputs":{"out":"/nix/store/b-system"}}]"#;
+    host.cloud().put_object("ci", "system", build_result.to_vec()).await?;
+    host.wait_for_output("is it in https://one s3://two, signed by one of one-1:a= two-1:b=").await?;
     fs::write(host.path("cache"), "")?;
-    host.ends(running).await?;
+    host.wait_for_success(running).await?;
     let calls = host.calls();
     let set = format!("nix-env --profile {}/system --set /nix/store/b-system --option", profiles.display());
     assert!(calls.starts_with(&set), "{calls}");
@@ -284,29 +284,29 @@ async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<(
         ),
         "{calls}"
     );
-    host.ends(host.start(&script)?).await?;
-    assert_eq!(host.calls(), "", "each boot runs it");
+    host.wait_for_success(host.start(&script)?).await?;
+    assert_eq!(host.calls(), "", "a second run must change nothing");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_system_that_takes_a_boot_is_booted_once() -> Result<()> {
+async fn system_that_needs_a_reboot_reboots_once() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let profiles = host.path("nix/var/nix/profiles");
     let system = host.path("built");
     fs::create_dir_all(&profiles)?;
     fs::create_dir_all(system.join("bin"))?;
     symlink(&system, profiles.join("system"))?;
-    host.program("nix-env", NOTES)?;
-    host.program("switch-to-configuration", &format!("{NOTES}[ \"$1\" = boot ]\n"))?;
+    host.program("nix-env", RECORDING_STUB)?;
+    host.program("switch-to-configuration", &format!("{RECORDING_STUB}[ \"$1\" = boot ]\n"))?;
     fs::rename(host.path("bin/switch-to-configuration"), system.join("bin/switch-to-configuration"))?;
     let variables =
         [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
     let running = host.start(&userdata("nixos.sh.tftpl", &variables)?)?;
-    host.says("boots into /nix/store/b").await?;
-    // It goes on, as this is no host that boots.
-    host.says("tries again in 4 s").await?;
+    host.wait_for_output("boots into /nix/store/b").await?;
+    // The reboot is a stub, so the script keeps retrying.
+    host.wait_for_output("tries again in 4 s").await?;
     stop(running)?;
     let calls = host.calls();
     for (call, times) in [("switch-to-configuration boot\n", 1), ("systemctl reboot\n", 1)] {
@@ -334,14 +334,14 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
             fs::write(etc.join("10-image.toml"), setting)?;
             fs::write(system.join("ledger.json"), &unused)?;
             let retrying = host.start(&script)?;
-            host.says("answered 404").await?;
+            host.wait_for_output("answered 404").await?;
             let released = unused.replace(&format!("\"{field}\":null"), &format!("\"{field}\":{{}}"));
             fs::write(system.join("ledger.json"), released)?;
-            host.ends(retrying).await?;
+            host.wait_for_success(retrying).await?;
 
             fs::write(etc.join("20-fleet.toml"), "# released")?;
-            host.ends(host.start(&script)?).await?;
-            assert_eq!(host.said().matches("system releases manage this host").count(), 2);
+            host.wait_for_success(host.start(&script)?).await?;
+            assert_eq!(host.output().matches("system releases manage this host").count(), 2);
             assert_eq!(fs::read_to_string(etc.join("20-fleet.toml"))?, "# released");
             assert_eq!(host.calls(), "");
         }
@@ -351,7 +351,7 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
-async fn a_released_host_that_boots_the_bare_image_returns_to_its_release() -> Result<()> {
+async fn bare_image_boot_restores_the_system_release() -> Result<()> {
     let host = Host::new(None).await?;
     let profile = "nix/var/nix/profiles/system";
     let write = |file: &str, text: &str| {
@@ -360,20 +360,20 @@ async fn a_released_host_that_boots_the_bare_image_returns_to_its_release() -> R
         fs::write(&path, text)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))
     };
-    host.program("nix-env", NOTES)?;
-    write(&format!("{profile}/bin/switch-to-configuration"), NOTES)?;
+    host.program("nix-env", RECORDING_STUB)?;
+    write(&format!("{profile}/bin/switch-to-configuration"), RECORDING_STUB)?;
     write(&format!("{profile}/sw/bin/deployinatord"), "")?;
     write("var/lib/deployinator/system/ledger.json", r#"{"current":{}}"#)?;
     let variables =
         [("config", CONFIG), ("system", "/nix/store/b"), ("substituters", ""), ("trusted_public_keys", "")];
     let script = userdata("nixos.sh.tftpl", &variables)?;
-    host.ends(host.start(&script)?).await?;
+    host.wait_for_success(host.start(&script)?).await?;
     let repair = "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n";
     assert_eq!(host.calls(), repair);
 
     // A release without an agent is left to the guard.
     write("run/current-system/deployinator.json", "{}")?;
-    host.ends(host.start(&script)?).await?;
+    host.wait_for_success(host.start(&script)?).await?;
     assert_eq!(host.calls(), "");
     Ok(())
 }

@@ -11,9 +11,9 @@ use rustix::termios::{
 
 use super::*;
 
-async fn shows(mut terminal: &File, text: &str) -> Result<()> {
+async fn wait_for_text(mut terminal: &File, text: &str) -> Result<()> {
     let mut screen = Vec::new();
-    let found = within(text, async || {
+    let found = poll_until(text, async || {
         // The read ends with `WouldBlock`.
         let _ = terminal.read_to_end(&mut screen);
         String::from_utf8_lossy(&screen).find(text)
@@ -23,8 +23,8 @@ async fn shows(mut terminal: &File, text: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
-    let (stage, _) = Stage::serving(1).await?;
+async fn console_gets_window_sizes_and_control_keys() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
@@ -33,35 +33,35 @@ async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
     let console = |script| {
         let end = || pty.slave.try_clone();
-        shell(&stage, &[], script).env("TERM", "vt100").stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+        shell(&fixture, &[], script).env("TERM", "vt100").stdin(end()?).stdout(end()?).stderr(end()?).spawn()
     };
     resize(31)?;
     let mut child = console(
         "trap 'stty size' WINCH; trap 'exit 9' INT; echo $TERM $(stty size); read x </dev/tty; echo got $x; while :; do sleep 0.1; done",
     )?;
-    shows(terminal, "vt100 31 99").await?;
+    wait_for_text(terminal, "vt100 31 99").await?;
     assert!(is_raw()?);
     terminal.write_all(b"\x1ahello\r")?;
-    shows(terminal, "got hello").await?;
+    wait_for_text(terminal, "got hello").await?;
     resize(47)?;
     signal(pid_of(&child)?, Signal::WINCH)?;
-    shows(terminal, "47 99").await?;
+    wait_for_text(terminal, "47 99").await?;
     terminal.write_all(b"\x03")?;
-    assert_eq!(timeout(PATIENCE, child.wait()).await??.code(), Some(9));
+    assert_eq!(timeout(WAIT_TIMEOUT, child.wait()).await??.code(), Some(9));
     assert!(!is_raw()?);
 
     let mut child = console("PS1=ready exec bash --norc")?;
-    shows(terminal, "ready").await?;
+    wait_for_text(terminal, "ready").await?;
     terminal.write_all(b"[[ $- = *m* ]] && echo job' 'control; sleep 600\r")?;
-    shows(terminal, "job control").await?;
+    wait_for_text(terminal, "job control").await?;
     child.kill().await?;
-    says(&stage, "runs list", "stopped").await.map(drop)
+    wait_for_output(&fixture, "runs list", "stopped").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_console_gets_the_terminals_modes_and_a_locale_unless_the_service_has_one() -> Result<()> {
-    let (stage, _) = Stage::serving(1).await?;
+async fn console_inherits_modes_and_default_locale() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
@@ -71,69 +71,69 @@ async fn a_console_gets_the_terminals_modes_and_a_locale_unless_the_service_has_
     tcsetattr(&pty.slave, OptionalActions::Now, &modes)?;
     let console = |locale, script| {
         let end = || pty.slave.try_clone();
-        shell(&stage, &[], script).env("LC_ALL", locale).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+        shell(&fixture, &[], script).env("LC_ALL", locale).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
     };
     let mut child = console("de_DE.utf8", "echo [$LANG]; head -n 1 | od -An -tx1")?;
-    shows(terminal, "[C.UTF-8]").await?;
+    wait_for_text(terminal, "[C.UTF-8]").await?;
     terminal.write_all("é\x08ë\r".as_bytes())?;
-    shows(terminal, "\n c3 ab 0a").await?;
-    timeout(PATIENCE, child.wait()).await??;
+    wait_for_text(terminal, "\n c3 ab 0a").await?;
+    timeout(WAIT_TIMEOUT, child.wait()).await??;
 
-    timeout(PATIENCE, console("de_DE.ISO-8859-1", "echo [$LANG]")?.wait()).await??;
-    shows(terminal, "[]").await?;
+    timeout(WAIT_TIMEOUT, console("de_DE.ISO-8859-1", "echo [$LANG]")?.wait()).await??;
+    wait_for_text(terminal, "[]").await?;
 
-    let source = stage.release(&Recipe::good("two"))?;
+    let source = fixture.release(&Recipe::good("two"))?;
     fs::write(format!("{source}/deployinator.toml"), "[environment]\nLANG = 'POSIX'")?;
-    assert_eq!(stage.watch(&stage.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
-    timeout(PATIENCE, console("de_DE.UTF-8", "echo [$LANG]")?.wait()).await??;
-    shows(terminal, "[POSIX]").await
+    assert_eq!(fixture.watch(&fixture.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
+    timeout(WAIT_TIMEOUT, console("de_DE.UTF-8", "echo [$LANG]")?.wait()).await??;
+    wait_for_text(terminal, "[POSIX]").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_console_follows_the_shells_job_control() -> Result<()> {
-    let (stage, _) = Stage::serving(1).await?;
+async fn console_follows_the_shells_job_control() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
-    let becomes_raw = async || within("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
+    let becomes_raw = async || poll_until("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
     // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for the test.
     let script = r#"set -m
         "$0" run -- sh -c 'echo started; while read line; do echo "got $line"; done; exit 3' &
         echo $! > "$1"
         for step in 1 2 3; do read line; echo "shell $line"; fg; echo "fg $?"; done"#;
-    let cli = stage.fleet.cli();
-    let pid_file = stage.dir().join("pid");
+    let cli = fixture.fleet.cli();
+    let pid_file = fixture.dir().join("pid");
     let end = || pty.slave.try_clone();
     let mut command = Command::new("setsid");
     command.args(["--ctty", "sh", "-c", script]).arg(cli.get_program()).arg(&pid_file);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     let _shell = command.stdin(end()?).stdout(end()?).stderr(end()?).kill_on_drop(true).spawn()?;
 
-    shows(terminal, "started").await?;
+    wait_for_text(terminal, "started").await?;
     assert!(!is_raw()?);
     terminal.write_all(b"one\n")?;
-    shows(terminal, "shell one").await?;
+    wait_for_text(terminal, "shell one").await?;
     becomes_raw().await?;
     terminal.write_all(b"two\r")?;
-    shows(terminal, "got two").await?;
+    wait_for_text(terminal, "got two").await?;
 
     let pid = Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("a pid")?;
     signal(pid, Signal::TSTP)?;
-    shows(terminal, "fg 147").await?;
+    wait_for_text(terminal, "fg 147").await?;
     assert!(!is_raw()?);
     let cooked = tcgetattr(&pty.slave)?;
     terminal.write_all(b"\n")?;
     becomes_raw().await?;
 
     signal(pid, Signal::STOP)?;
-    shows(terminal, "fg 147").await?;
+    wait_for_text(terminal, "fg 147").await?;
     tcsetattr(&pty.slave, OptionalActions::Now, &cooked)?;
     terminal.write_all(b"\n")?;
     becomes_raw().await?;
     terminal.write_all(b"\x04")?;
-    shows(terminal, "fg 3").await?;
+    wait_for_text(terminal, "fg 3").await?;
     assert!(!is_raw()?);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
-use tests::{Stage, answer_at, within};
+use tests::{TestFleet, answer_at, poll_until};
 
 use super::{
     answers,
@@ -15,44 +15,44 @@ use super::{
 tests::for_each_recording!(from level 4: services_keep_their_definitions_folders_and_secrets);
 
 async fn services_keep_their_definitions_folders_and_secrets(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release, "application.tar.gz", 2).await?;
+    let (_lock, mut fixture) = restored(release, "application.tar.gz", 2).await?;
     // The second host must fetch these values from the first, with its recorded grant.
-    fs::remove_dir_all(stage.fleet.agents[1].state.join("services/worker/secrets"))?;
-    stage.fleet.start_all()?;
-    all_run(&stage, 2, "unset").await?;
-    for agent in &stage.fleet.agents {
+    fs::remove_dir_all(fixture.fleet.agents[1].state.join("services/worker/secrets"))?;
+    fixture.fleet.start_all()?;
+    all_run(&fixture, 2, "unset").await?;
+    for agent in &fixture.fleet.agents {
         assert_eq!(fs::read_to_string(agent.state.join("current/web/storage/cache"))?, "cached\n");
     }
-    answers::compare(&stage, &recorded(release, "application-answers.txt"), || cli::command(&stage)).await?;
-    let secrets = json(&stage, "secrets list").await?;
+    answers::compare(&fixture, &recorded(release, "application-answers.txt"), || cli::command(&fixture)).await?;
+    let secrets = json(&fixture, "secrets list").await?;
     assert_eq!(secrets["services"][0]["future_hosts"], false);
     assert_eq!(secrets["services"][1]["future_hosts"], true);
 
-    run(&stage, "rollback --wait").await?;
-    all_run(&stage, 1, "unset").await?;
+    run(&fixture, "rollback --wait").await?;
+    all_run(&fixture, 1, "unset").await?;
 
-    run(&stage, "push pushed/release-3 --wait").await?;
-    all_run(&stage, 3, "staged").await?;
-    assert_eq!(fs::read_to_string(stage.dir().join("runs"))?, "migrate 3 second\n");
+    run(&fixture, "push pushed/release-3 --wait").await?;
+    all_run(&fixture, 3, "staged").await?;
+    assert_eq!(fs::read_to_string(fixture.dir().join("runs"))?, "migrate 3 second\n");
     Ok(())
 }
 
 /// Checks the ports, variables and persistent files of release `number`. `staged` is the value of `STAGED` in `web`.
-async fn all_run(stage: &Stage, number: u16, staged: &str) -> Result<()> {
+async fn all_run(fixture: &TestFleet, number: u16, staged: &str) -> Result<()> {
     let status =
-        within("both services are healthy", async || json(stage, "status --check").await.ok()).await?;
+        poll_until("both services are healthy", async || json(fixture, "status --check").await.ok()).await?;
     let release = status["services"][0]["completed"].as_str().context("a release")?;
     let first_port = 8100 + 10 * number;
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         for port in [first_port, first_port + 1] {
             let answer = async || answer_at(agent.address.ip(), port).await.ok();
-            assert_eq!(within(&format!("port {port} answers"), answer).await?, release);
+            assert_eq!(poll_until(&format!("port {port} answers"), answer).await?, release);
         }
         for (service, token, staged) in [("web", "second", staged), ("worker", "first", "unset")] {
             let storage = agent.state.join("current").join(service).join("storage");
             let started =
                 async || fs::read_to_string(storage.join("started")).ok().filter(|it| !it.is_empty());
-            let variables = within(&format!("{service} has started"), started).await?;
+            let variables = poll_until(&format!("{service} has started"), started).await?;
             assert_eq!(variables, format!("{service} {number} {token} {staged} unset\n"));
             assert_eq!(fs::read_to_string(storage.join("uploads/file"))?.trim(), agent.host);
         }

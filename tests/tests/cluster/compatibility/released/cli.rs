@@ -1,4 +1,4 @@
-//! Runs today's CLI, which finds the agents and its certificate through the recording's saved fleet.
+//! Runs the current CLI, which finds the agents and its certificate through the recording's saved fleet.
 
 use std::{
     env,
@@ -7,23 +7,23 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{PATIENCE, Stage};
+use tests::{WAIT_TIMEOUT, TestFleet};
 use tokio::time::timeout;
 
 use super::{NO_AWS, STAND_INS};
 
-pub(super) fn command(stage: &Stage) -> Command {
-    let programs = stage.agent_program().with_file_name("");
+pub(super) fn command(fixture: &TestFleet) -> Command {
+    let programs = fixture.agent_program().with_file_name("");
     let path = format!("{STAND_INS}:{}:{}", programs.display(), env::var("PATH").unwrap_or_default());
     let mut cli = Command::new(programs.join("deployinator"));
     cli.env_clear().envs(NO_AWS).env("PATH", path).env("USER", "ann");
-    cli.env("XDG_CONFIG_HOME", stage.dir().join("config")).current_dir(stage.dir()).stdin(Stdio::null());
+    cli.env("XDG_CONFIG_HOME", fixture.dir().join("config")).current_dir(fixture.dir()).stdin(Stdio::null());
     cli
 }
 
 /// Checks the exit code, and that either stream contains `words`. Returns standard output.
-pub(super) async fn expect(stage: &Stage, arguments: &str, expected: (i32, &str)) -> Result<String> {
-    expect_with(command(stage), arguments, expected).await
+pub(super) async fn expect(fixture: &TestFleet, arguments: &str, expected: (i32, &str)) -> Result<String> {
+    expect_with(command(fixture), arguments, expected).await
 }
 
 /// Like [`expect`], with a [`command`] that the caller has adjusted.
@@ -31,7 +31,7 @@ pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i
     let mut cli = tokio::process::Command::from(cli);
     cli.args(arguments.split(' ')).kill_on_drop(true);
     let output =
-        timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
+        timeout(WAIT_TIMEOUT, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;
     let out = String::from_utf8(output.stdout)?;
     let err = String::from_utf8(output.stderr)?;
     ensure!(
@@ -42,10 +42,10 @@ pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i
     Ok(out)
 }
 
-pub(super) async fn run(stage: &Stage, arguments: &str) -> Result<String> {
-    expect(stage, arguments, (0, "")).await
+pub(super) async fn run(fixture: &TestFleet, arguments: &str) -> Result<String> {
+    expect(fixture, arguments, (0, "")).await
 }
 
-pub(super) async fn json(stage: &Stage, arguments: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&run(stage, &format!("{arguments} --output json")).await?)?)
+pub(super) async fn json(fixture: &TestFleet, arguments: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&run(fixture, &format!("{arguments} --output json")).await?)?)
 }

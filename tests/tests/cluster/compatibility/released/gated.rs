@@ -1,11 +1,11 @@
-//! The fleet of `record-gated.sh`. Release 3 serves, h3 is drained, and release 4 waits for a second approval and a thaw.
+//! The fleet of `record-gated.sh`. Release 3 serves, h3 is drained, and release 4 needs a second approval and a thaw.
 
 use std::{fs, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
 use serde_json::Value;
-use tests::{Stage, answer, http, within};
+use tests::{TestFleet, answer, http, poll_until};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{
@@ -18,47 +18,47 @@ use crate::observability::notifications::receiver::Receiver;
 const CHECK_PORT: u16 = 8079;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-tests::for_each_recording!(from level 3: a_frozen_fleet_keeps_its_rules_and_finishes_its_rollout);
+tests::for_each_recording!(from level 3: frozen_fleet_keeps_rules_and_finishes_rollout);
 
 /// One test, because the recording's addresses allow only one replay at a time.
-async fn a_frozen_fleet_keeps_its_rules_and_finishes_its_rollout(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release, "gated.tar.gz", 3).await?;
+async fn frozen_fleet_keeps_rules_and_finishes_rollout(release: Released) -> Result<()> {
+    let (_lock, mut fixture) = restored(release, "gated.tar.gz", 3).await?;
     let receiver = Receiver::up(|_, _| Some(200))?;
     for file in ["url", "secret"] {
-        fs::copy(receiver.files.path().join(file), stage.dir().join(file))?;
+        fs::copy(receiver.files.path().join(file), fixture.dir().join(file))?;
     }
-    let _balancer = start_health_checks(&stage);
-    stage.fleet.start_all()?;
-    responders_answer(&stage, [200, 200, 503]).await?;
-    for agent in &stage.fleet.agents {
+    let _balancer = start_health_checks(&fixture);
+    fixture.fleet.start_all()?;
+    wait_for_responders(&fixture, [200, 200, 503]).await?;
+    for agent in &fixture.fleet.agents {
         // A responder that cannot read its targets logs that, and falls back to the agent's list.
         let log = fs::read_to_string(agent.state.join("services/web/responder/responder.log"))?;
         assert!(!log.contains("targets.json"), "{log}");
     }
-    within("the service is healthy", async || run(&stage, "status --check").await.ok()).await?;
-    answers::compare(&stage, &recorded(release, "gated-answers.txt"), || cli::command(&stage)).await?;
+    poll_until("the service is healthy", async || run(&fixture, "status --check").await.ok()).await?;
+    answers::compare(&fixture, &recorded(release, "gated-answers.txt"), || cli::command(&fixture)).await?;
 
-    let history = json(&stage, "history").await?;
+    let history = json(&fixture, "history").await?;
     let [held, third, second, first] = [0, 1, 2, 3].map(|index| &history["rollouts"][index]);
-    notifications_arrive(&receiver, [first, second, third]).await?;
-    bans_hold(&stage).await?;
-    run(&stage, "hosts admit h3 --wait").await?;
-    responders_answer(&stage, [200; 3]).await?;
-    all_serve(&stage, third).await?;
-    gate_and_freeze_hold(&stage, held).await?;
-    all_serve(&stage, held).await?;
+    check_notifications(&receiver, [first, second, third]).await?;
+    check_bans(&fixture).await?;
+    run(&fixture, "hosts admit h3 --wait").await?;
+    wait_for_responders(&fixture, [200; 3]).await?;
+    assert_all_serve(&fixture, third).await?;
+    check_gate_and_freeze(&fixture, held).await?;
+    assert_all_serve(&fixture, held).await?;
 
     // The floor is 2 until the recorded contract runs.
-    expect(&stage, "push pushed/release-1", (5, "dump-migrate")).await?;
+    expect(&fixture, "push pushed/release-1", (5, "dump-migrate")).await?;
     let to_second = format!("rollback --to {} --dry-run", release_of(second)?);
-    run(&stage, &to_second).await?;
-    run(&stage, "contract --wait").await?;
-    expect(&stage, &to_second, (5, "dump-contract")).await?;
+    run(&fixture, &to_second).await?;
+    run(&fixture, "contract --wait").await?;
+    expect(&fixture, &to_second, (5, "dump-contract")).await?;
 
     // The hosts have the only copies of this upload.
-    run(&stage, "rollback --wait").await?;
-    all_serve(&stage, third).await?;
-    assert_eq!(fs::read_to_string(stage.dir().join("runs"))?, "migrate 4\ncontract\n");
+    run(&fixture, "rollback --wait").await?;
+    assert_all_serve(&fixture, third).await?;
+    assert_eq!(fs::read_to_string(fixture.dir().join("runs"))?, "migrate 4\ncontract\n");
     Ok(())
 }
 
@@ -70,37 +70,37 @@ fn release_of(rollout: &Value) -> Result<&str> {
     rollout["release"].as_str().with_context(|| format!("no release in {rollout}"))
 }
 
-fn responders(stage: &Stage) -> impl Iterator<Item = SocketAddr> {
-    stage.fleet.agents.iter().map(|agent| SocketAddr::new(agent.address.ip(), CHECK_PORT))
+fn responders(fixture: &TestFleet) -> impl Iterator<Item = SocketAddr> {
+    fixture.fleet.agents.iter().map(|agent| SocketAddr::new(agent.address.ip(), CHECK_PORT))
 }
 
 /// Polls the responders as a balancer would, until the result is dropped.
-fn start_health_checks(stage: &Stage) -> JoinSet<()> {
+fn start_health_checks(fixture: &TestFleet) -> JoinSet<()> {
     let poll = |address| async move {
         loop {
             let _ = http(address, "GET /").await;
             sleep(CHECK_INTERVAL).await;
         }
     };
-    responders(stage).map(poll).collect()
+    responders(fixture).map(poll).collect()
 }
 
-async fn responders_answer(stage: &Stage, statuses: [u16; 3]) -> Result<()> {
-    for (address, expected) in responders(stage).zip(statuses) {
+async fn wait_for_responders(fixture: &TestFleet, statuses: [u16; 3]) -> Result<()> {
+    for (address, expected) in responders(fixture).zip(statuses) {
         let answers = async || http(address, "GET /").await.ok().filter(|(status, _)| *status == expected);
-        within(&format!("{address} answers {expected}"), answers).await?;
+        poll_until(&format!("{address} answers {expected}"), answers).await?;
     }
     Ok(())
 }
 
-async fn all_serve(stage: &Stage, rollout: &Value) -> Result<()> {
-    for agent in &stage.fleet.agents {
+async fn assert_all_serve(fixture: &TestFleet, rollout: &Value) -> Result<()> {
+    for agent in &fixture.fleet.agents {
         assert_eq!(answer(agent.address.ip()).await?, release_of(rollout)?, "{}", agent.host);
     }
     Ok(())
 }
 
-async fn notifications_arrive(receiver: &Receiver, completed: [&Value; 3]) -> Result<()> {
+async fn check_notifications(receiver: &Receiver, completed: [&Value; 3]) -> Result<()> {
     let mut arrivals = Vec::new();
     for rollout in completed {
         let message = receiver.gets(&format!("{} of web: completed", id_of(rollout)?)).await?;
@@ -111,22 +111,22 @@ async fn notifications_arrive(receiver: &Receiver, completed: [&Value; 3]) -> Re
     Ok(())
 }
 
-async fn bans_hold(stage: &Stage) -> Result<()> {
-    expect(stage, "ban list", (0, "h4")).await?;
+async fn check_bans(fixture: &TestFleet) -> Result<()> {
+    expect(fixture, "ban list", (0, "h4")).await?;
     for person in ["eve", "stolen"] {
-        expect(stage, &format!("status --tls {person}"), (5, "banned")).await?;
+        expect(fixture, &format!("status --tls {person}"), (5, "banned")).await?;
     }
-    run(stage, "ban lift --person eve").await?;
-    within("the ban is lifted", async || run(stage, "status --tls eve").await.ok()).await.map(drop)
+    run(fixture, "ban lift --person eve").await?;
+    poll_until("the ban is lifted", async || run(fixture, "status --tls eve").await.ok()).await.map(drop)
 }
 
-async fn gate_and_freeze_hold(stage: &Stage, rollout: &Value) -> Result<()> {
+async fn check_gate_and_freeze(fixture: &TestFleet, rollout: &Value) -> Result<()> {
     let id = id_of(rollout)?;
-    expect(stage, "watch --until held", (3, "1 of 2 approvals")).await?;
-    expect(stage, &format!("approve {id}"), (5, "ann is the pusher")).await?;
-    run(stage, &format!("approve {id} --tls cat")).await?;
-    expect(stage, "watch --until held", (3, "incident")).await?;
-    assert!(!stage.dir().join("runs").exists(), "a migration ran during the freeze");
-    run(stage, "thaw").await?;
-    run(stage, &format!("watch {id}")).await.map(drop)
+    expect(fixture, "watch --until held", (3, "1 of 2 approvals")).await?;
+    expect(fixture, &format!("approve {id}"), (5, "ann is the pusher")).await?;
+    run(fixture, &format!("approve {id} --tls cat")).await?;
+    expect(fixture, "watch --until held", (3, "incident")).await?;
+    assert!(!fixture.dir().join("runs").exists(), "a migration ran during the freeze");
+    run(fixture, "thaw").await?;
+    run(fixture, &format!("watch {id}")).await.map(drop)
 }

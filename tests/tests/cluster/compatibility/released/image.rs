@@ -4,7 +4,7 @@ use std::env::consts::ARCH;
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
-use tests::{says, skipped};
+use tests::{wait_for_output, skipped};
 
 use super::{
     answers,
@@ -19,23 +19,23 @@ async fn images_keep_their_ids_and_layers(release: Released) -> Result<()> {
         skipped("the recorded images are for x86-64");
         return Ok(());
     }
-    let (_turn, mut stage) = restored(release, "image.tar.gz", 1).await?;
+    let (_lock, mut fixture) = restored(release, "image.tar.gz", 1).await?;
     // Hide runc, so that no container starts even for root.
-    stage.fleet.agents[0].environment.push(("PATH".into(), "/nonexistent".into()));
-    stage.fleet.start_all()?;
+    fixture.fleet.agents[0].environment.push(("PATH".into(), "/nonexistent".into()));
+    fixture.fleet.start_all()?;
     // The start gets this far only if the agent can read the image's settings, user and ids.
     let (failed_step, obstacle) = if rustix::process::geteuid().is_root() {
         ("prepare the container: runc", "runc is not installed")
     } else {
         ("data/web/+data: Operation not permitted", "images need an agent that runs as root")
     };
-    says(&stage, "status", failed_step).await?;
-    answers::compare(&stage, &recorded(release, "image-answers.txt"), || cli::command(&stage)).await?;
+    wait_for_output(&fixture, "status", failed_step).await?;
+    answers::compare(&fixture, &recorded(release, "image-answers.txt"), || cli::command(&fixture)).await?;
 
     // Each push is refused, but only after the host has assembled and verified the image.
-    expect(&stage, "push pushed/image-2.tar --dry-run", (5, "uploaded 0 of 2 layers")).await?;
-    expect(&stage, "push pushed/image-3.tar --dry-run", (5, "uploaded 1 of 2 layers")).await?;
-    let status = json(&stage, "status").await?;
+    expect(&fixture, "push pushed/image-2.tar --dry-run", (5, "uploaded 0 of 2 layers")).await?;
+    expect(&fixture, "push pushed/image-3.tar --dry-run", (5, "uploaded 1 of 2 layers")).await?;
+    let status = json(&fixture, "status").await?;
     for (source, field) in [
         ("--from-fleet released", "completed"),
         ("pushed/image-2.tar", "completed"),
@@ -43,7 +43,7 @@ async fn images_keep_their_ids_and_layers(release: Released) -> Result<()> {
     ] {
         let id = status["services"][0][field].as_str().context("a release")?;
         let refusal = format!("{id} to web: h1 cannot run this release: {obstacle}");
-        expect(&stage, &format!("push {source} --dry-run"), (5, &refusal)).await?;
+        expect(&fixture, &format!("push {source} --dry-run"), (5, &refusal)).await?;
     }
     Ok(())
 }

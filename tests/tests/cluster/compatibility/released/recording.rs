@@ -10,27 +10,28 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Agent;
-use tests::{Stage, within};
+use tests::{TestFleet, poll_until};
 use tokio::net::TcpListener;
 
 /// The folder that the recorded files name.
 const RECORDED_AT: &str = "/tmp/deployinator-released";
 
-/// Puts the recorded hosts in the place of the stage's own, as after a boot. No agent is started.
+/// Replaces the fixture's hosts with the recorded ones, as after a boot. Starts no agent.
 ///
-/// Their addresses are stored in their state, so tests of one recording take turns. The returned listener is the turn: drop it after the stage.
-pub(super) async fn restore(stage: &mut Stage, archive: &Path) -> Result<TcpListener> {
-    let dir = stage.dir().to_owned();
+/// Their addresses are stored in their state, so only one test can use a recording at a time. The returned listener
+/// is the lock: drop it after the fixture.
+pub(super) async fn restore(fixture: &mut TestFleet, archive: &Path) -> Result<TcpListener> {
+    let dir = fixture.dir().to_owned();
     unpack(archive, &dir)?;
-    let service = stage.agent_program().with_file_name("demo-service");
+    let service = fixture.agent_program().with_file_name("demo-service");
     fs::write(dir.join("environment"), format!("DEMO_SERVICE={}\n", service.display()))?;
-    for agent in &mut stage.fleet.agents {
+    for agent in &mut fixture.fleet.agents {
         let Agent { config, address, advertised, environment, .. } = agent;
         *address = listen_address(&relocate(config, &dir)?)?;
         *advertised = *address;
         environment.push(("DEPLOYINATOR_BOOT_ID".into(), "boot of a test".into()));
     }
-    take_turn(stage.fleet.agents[0].address).await
+    lock_addresses(fixture.fleet.agents[0].address).await
 }
 
 /// Unpacks a recording into `dir`, and relocates its symbolic links and its saved fleet.
@@ -52,13 +53,13 @@ pub(super) fn listen_address(config: &str) -> Result<SocketAddr> {
 }
 
 /// Reserves the addresses of a recording until the listener is dropped.
-pub(super) async fn take_turn(first_agent: SocketAddr) -> Result<TcpListener> {
-    let turn = SocketAddr::new(first_agent.ip(), 7099);
-    // The wait lasts as long as other whole tests.
+pub(super) async fn lock_addresses(first_agent: SocketAddr) -> Result<TcpListener> {
+    let lock = SocketAddr::new(first_agent.ip(), 7099);
+    // Several other tests may have to finish first.
     let deadline = Instant::now() + Duration::from_mins(10);
     loop {
         let bound =
-            within("no other test uses the recorded fleet", async || TcpListener::bind(turn).await.ok())
+            poll_until("no other test uses the recorded fleet", async || TcpListener::bind(lock).await.ok())
                 .await;
         if bound.is_ok() || Instant::now() > deadline {
             return bound;

@@ -7,7 +7,7 @@ use demo::{
     fleet::{BESIDE_PORT, SERVICE_PORT},
     programs::Released,
 };
-use tests::{Stage, answer_at, skipped, within};
+use tests::{TestFleet, answer_at, skipped, poll_until};
 use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
 use tokio::{net::TcpListener, process::Command};
 
@@ -26,15 +26,15 @@ fn instance(number: usize) -> String {
 }
 
 /// The recorded fleet, with a list of hosts and the local balancer in the place of AWS.
-async fn restored(release: Released) -> Result<(TcpListener, Stage)> {
-    let mut stage = Stage::plaintext(3).await?;
-    let turn = restore(&mut stage, &recorded(release, "secure.tar.gz")).await?;
-    let dir = stage.dir();
-    let agents = &stage.fleet.agents;
+async fn restored(release: Released) -> Result<(TcpListener, TestFleet)> {
+    let mut fixture = TestFleet::plaintext(3).await?;
+    let lock = restore(&mut fixture, &recorded(release, "secure.tar.gz")).await?;
+    let dir = fixture.dir();
+    let agents = &fixture.fleet.agents;
     let host =
         |number| format!("{{ host = '{}', address = '{}' }}", instance(number), agents[number].address);
     let hosts = [0, 1, 2].map(host).join(", ");
-    let balancer = stage.balancer.as_ref().context("a balancer")?.admin_url();
+    let balancer = fixture.balancer.as_ref().context("a balancer")?.admin_url();
     for (number, agent) in agents.iter().enumerate() {
         let tls = dir.join(instance(number));
         let recorded = fs::read_to_string(&agent.config)?;
@@ -44,70 +44,70 @@ async fn restored(release: Released) -> Result<(TcpListener, Stage)> {
         );
         fs::write(&agent.config, text)?;
     }
-    Ok((turn, stage))
+    Ok((lock, fixture))
 }
 
 /// The number of hosts that the agents know for the service `web`.
-async fn hosts(stage: &Stage) -> Option<usize> {
-    let status = json(stage, "status web").await.ok().filter(|status| status["stale"].is_null())?;
+async fn hosts(fixture: &TestFleet) -> Option<usize> {
+    let status = json(fixture, "status web").await.ok().filter(|status| status["stale"].is_null())?;
     Some(status["services"][0]["hosts"].as_array()?.len())
 }
 
-async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back(release: Released) -> Result<()> {
+async fn signed_overlap_resumes_and_held_socket_reopens(release: Released) -> Result<()> {
     if Command::new("ssh-keygen").arg("-?").output().await.is_err() {
         skipped("this machine has no ssh-keygen");
         return Ok(());
     }
-    let (_turn, mut stage) = restored(release).await?;
-    let file = |number: usize, name: &str| stage.fleet.agents[number].state.join("services").join(name);
+    let (_lock, mut fixture) = restored(release).await?;
+    let file = |number: usize, name: &str| fixture.fleet.agents[number].state.join("services").join(name);
     for number in [0, 1] {
         ensure!(fs::read_to_string(file(number, "web/ledger.json"))?.contains("\"v2\""), "side B is in use");
     }
     // The third host now needs the signatures that the fleet has stored.
     fs::remove_file(file(2, "web/signed.json"))?;
-    stage.fleet.start_all()?;
-    within("the agents answer", async || hosts(&stage).await).await?;
-    run(&stage, "watch web").await?;
+    fixture.fleet.start_all()?;
+    poll_until("the agents answer", async || hosts(&fixture).await).await?;
+    run(&fixture, "watch web").await?;
 
-    let status = json(&stage, "status").await?;
-    for agent in &stage.fleet.agents {
+    let status = json(&fixture, "status").await?;
+    for agent in &fixture.fleet.agents {
         let ip = agent.address.ip();
-        let held = within("the held socket answers", async || answer_at(ip, HELD_PORT).await.ok()).await?;
+        let held = poll_until("the held socket answers", async || answer_at(ip, HELD_PORT).await.ok()).await?;
         assert_eq!(held, status["services"][0]["completed"]);
         assert_eq!(answer_at(ip, BESIDE_PORT).await?, status["services"][1]["completed"]);
         let is_gone = async || answer_at(ip, SERVICE_PORT).await.is_err().then_some(());
-        within("the old release has stopped", is_gone).await?;
+        poll_until("the old release has stopped", is_gone).await?;
     }
     assert_ne!(status["services"][0]["completed"], status["services"][1]["completed"]);
-    ensure!(!stage.dir().join("runs").exists(), "the migration was run again");
+    ensure!(!fixture.dir().join("runs").exists(), "the migration was run again");
 
-    // The CA still issues certificates that the fleet takes.
-    run(&stage, "ca person bob").await?;
-    assert_eq!(json(&stage, "whoami --tls bob").await?["role"], "viewer");
+    // The CA still issues certificates that the fleet accepts.
+    run(&fixture, "ca person bob").await?;
+    assert_eq!(json(&fixture, "whoami --tls bob").await?["role"], "viewer");
     Ok(())
 }
 
-async fn a_backup_with_keys_and_signatures_brings_its_fleet_back(release: Released) -> Result<()> {
-    let (_turn, mut stage) = restored(release).await?;
-    remove_state(&stage).await?;
-    stage.fleet.start_all()?;
-    within("a new cluster has formed", async || hosts(&stage).await.filter(|hosts| *hosts == 3)).await?;
+async fn backup_with_keys_and_signatures_restores_fleet(release: Released) -> Result<()> {
+    let (_lock, mut fixture) = restored(release).await?;
+    remove_state(&fixture).await?;
+    fixture.fleet.start_all()?;
+    poll_until("a new cluster has formed", async || hosts(&fixture).await.filter(|hosts| *hosts == 3)).await?;
     let lost = [0, 1, 2].map(instance).join(" ");
-    run(&stage, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
+    run(&fixture, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
     let pushes = 2;
     let restarts = if release.level < 3 { 0 } else { 2 };
-    let history = async || json(&stage, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
-    within("the history is back", async || history().await.filter(|rollouts| *rollouts == pushes + restarts))
+    let history = async || json(&fixture, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
+    poll_until("the history is back", async || history().await.filter(|rollouts| *rollouts == pushes + restarts))
         .await?;
     Ok(())
 }
 
-async fn keys_that_aws_has_proven_are_still_known(release: Released) -> Result<()> {
-    let (_turn, stage) = restored(release).await?;
+async fn aws_verified_keys_are_still_trusted(release: Released) -> Result<()> {
+    let (_lock, fixture) = restored(release).await?;
     let books =
-        stage.fleet.agents.iter().map(|agent| Book::open(&agent.state.join("tls/keys.json"), CLUSTER));
+        fixture.fleet.agents.iter().map(|agent| Book::open(&agent.state.join("tls/keys.json"), CLUSTER));
     let books: Vec<Book> = books.collect();
-    for (number, agent) in stage.fleet.agents.iter().enumerate() {
+    for (number, agent) in fixture.fleet.agents.iter().enumerate() {
         let name = Name { fleet: CLUSTER.into(), kind: Kind::Host, own: instance(number) };
         let own = OwnKey { file: agent.state.join("tls/tls.key"), name, ca: None };
         let key = Credentials::new(Sources { own: Some(own), ..Sources::default() })?.own_key();
@@ -128,7 +128,7 @@ async fn keys_that_aws_has_proven_are_still_known(release: Released) -> Result<(
 
 tests::for_each_recording!(
     from level 2:
-    a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back,
-    a_backup_with_keys_and_signatures_brings_its_fleet_back,
-    keys_that_aws_has_proven_are_still_known
+    signed_overlap_resumes_and_held_socket_reopens,
+    backup_with_keys_and_signatures_restores_fleet,
+    aws_verified_keys_are_still_trusted
 );

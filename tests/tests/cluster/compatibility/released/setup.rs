@@ -4,31 +4,31 @@ use std::fs;
 
 use anyhow::Result;
 use demo::{programs::Released, releases::Recipe};
-use tests::Stage;
+use tests::TestFleet;
 
 use super::{
     cli::{expect, run},
     recorded,
-    recording::{listen_address, take_turn, unpack},
+    recording::{listen_address, lock_addresses, unpack},
 };
 
 tests::for_each_recording!(from level 3: setup_recognises_its_files_and_adds_a_host);
 
 async fn setup_recognises_its_files_and_adds_a_host(release: Released) -> Result<()> {
-    // The stand-in for `ssh` starts the agents. The stage only provides a folder, and kills them at the end.
-    let stage = Stage::headless(1, "")?;
-    unpack(&recorded(release, "setup.tar.gz"), stage.dir())?;
-    let config = |host, file| fs::read_to_string(stage.dir().join(host).join("etc/deployinator").join(file));
+    // The fake `ssh` starts the agents. The fixture only provides a folder, and kills them at the end.
+    let fixture = TestFleet::headless(1, "")?;
+    unpack(&recorded(release, "setup.tar.gz"), fixture.dir())?;
+    let config = |host, file| fs::read_to_string(fixture.dir().join(host).join("etc/deployinator").join(file));
     let first = listen_address(&config("h1", "10-host.toml")?)?;
-    let _turn = take_turn(first).await?;
-    expect(&stage, "setup root@h1", (0, "keeping its configuration")).await?;
+    let _lock = lock_addresses(first).await?;
+    expect(&fixture, "setup root@h1", (0, "keeping its configuration")).await?;
 
     let second = format!("{}0", first.ip());
-    expect(&stage, &format!("setup root@h2 --address {second}"), (0, "is ready: h1, h2")).await?;
+    expect(&fixture, &format!("setup root@h2 --address {second}"), (0, "is ready: h1, h2")).await?;
     assert!(config("h1", "30-inventory.toml")?.contains(&second), "the inventory counts as edited");
     assert_eq!(config("h2", "40-service-web.toml")?, config("h1", "40-service-web.toml")?);
-    run(&stage, &format!("push {} --dry-run", stage.release(&Recipe::good("release-1"))?)).await?;
-    // The agents must release their addresses before the turn ends.
-    drop(stage);
+    run(&fixture, &format!("push {} --dry-run", fixture.release(&Recipe::good("release-1"))?)).await?;
+    // The agents must release their addresses before the lock is dropped.
+    drop(fixture);
     Ok(())
 }

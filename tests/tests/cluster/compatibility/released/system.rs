@@ -5,29 +5,29 @@ use std::{fs, process::Command};
 use anyhow::Result;
 use demo::programs::Released;
 use model::system::ledger::Ledger;
-use tests::{Stage, done, says, skipped};
+use tests::{TestFleet, run_ok, wait_for_output, skipped};
 
 use super::{STAND_INS, answers, recorded, restored};
 
-tests::for_each_recording!(from level 3: a_host_knows_its_system_and_rolls_back_to_the_previous_one);
+tests::for_each_recording!(from level 3: recorded_system_release_rolls_back);
 
-async fn a_host_knows_its_system_and_rolls_back_to_the_previous_one(release: Released) -> Result<()> {
+async fn recorded_system_release_rolls_back(release: Released) -> Result<()> {
     let systemd = format!("{STAND_INS}/systemd");
     if !Command::new(&systemd).arg("true").status()?.success() {
         skipped("this machine allows no mounts in user namespaces");
         return Ok(());
     }
-    let (_turn, mut stage) = restored(release, "system.tar.gz", 1).await?;
-    let before = ledger(&stage)?;
-    stage.fleet.agents[0].under = vec![systemd];
-    stage.fleet.start_all()?;
-    stage.wait_at(0, "the host leads", |status| !status.stale).await?;
-    says(&stage, "hosts list", "@system ok").await?;
-    answers::compare(&stage, &recorded(release, "system-answers.txt"), || stage.fleet.cli()).await?;
+    let (_lock, mut fixture) = restored(release, "system.tar.gz", 1).await?;
+    let before = ledger(&fixture)?;
+    fixture.fleet.agents[0].wrapper = vec![systemd];
+    fixture.fleet.start_all()?;
+    fixture.wait_at(0, "the host leads", |status| !status.stale).await?;
+    wait_for_output(&fixture, "hosts list", "@system ok").await?;
+    answers::compare(&fixture, &recorded(release, "system-answers.txt"), || fixture.fleet.cli()).await?;
 
-    done(&stage, &[0], "system rollback --wait").await?;
-    assert_eq!(fs::read_to_string(stage.dir().join("applied"))?, "system-1\n");
-    let after = ledger(&stage)?;
+    run_ok(&fixture, &[0], "system rollback --wait").await?;
+    assert_eq!(fs::read_to_string(fixture.dir().join("applied"))?, "system-1\n");
+    let after = ledger(&fixture)?;
     let previous = |ledger: &Ledger| ledger.history.last().map(|(_, system)| system.clone());
     assert_eq!(after.system, previous(&before));
     assert_eq!(previous(&after), before.system);
@@ -35,6 +35,6 @@ async fn a_host_knows_its_system_and_rolls_back_to_the_previous_one(release: Rel
     Ok(())
 }
 
-fn ledger(stage: &Stage) -> Result<Ledger> {
-    Ok(serde_json::from_slice(&fs::read(stage.fleet.agents[0].state.join("system/ledger.json"))?)?)
+fn ledger(fixture: &TestFleet) -> Result<Ledger> {
+    Ok(serde_json::from_slice(&fs::read(fixture.fleet.agents[0].state.join("system/ledger.json"))?)?)
 }

@@ -1,4 +1,4 @@
-//! Random sequences of a user's commands. After each, no file is lost, no secret is shown, and the exit code was true.
+//! Random sequences of user commands. Each must lose no file, show no secret, and exit with the right code.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
-use tests::{Dice, Stage, answer, says, seeded, service_pids, typed, within};
+use tests::{Rng, TestFleet, answer, wait_for_output, seeded, service_pids, run_cli, poll_until};
 
 const STEPS: usize = 10;
 const FOLDERS: [&str; 3] = ["storage", "uploads", "public/media"];
@@ -18,8 +18,8 @@ const MARKER: &str = "Zq9x";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_and_secrets_are_safe() -> Result<()> {
-    seeded("user_commands", 1..=3, async |dice| {
-        let mut user = User::start(dice).await?;
+    seeded("user_commands", 1..=3, async |rng| {
+        let mut user = User::start(rng).await?;
         for _ in 0..STEPS {
             user.step().await?;
             user.check().await?;
@@ -61,8 +61,8 @@ impl Upload {
 
 /// The fleet, and what its user expects of it.
 struct User {
-    stage: Stage,
-    dice: Dice,
+    fixture: TestFleet,
+    rng: Rng,
     hosts: BTreeSet<usize>,
     drained: Option<usize>,
     release: Release,
@@ -73,14 +73,14 @@ struct User {
 }
 
 impl User {
-    async fn start(mut dice: Dice) -> Result<Self> {
-        let count = dice.pick(&[1, 2, 3]);
-        let stage = Stage::formed(count).await?;
-        says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-        stage.set_policy("max_unavailable = 2").await?;
+    async fn start(mut rng: Rng) -> Result<Self> {
+        let count = rng.pick(&[1, 2, 3]);
+        let fixture = TestFleet::formed(count).await?;
+        wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        fixture.set_policy("max_unavailable = 2").await?;
         let mut user = Self {
-            stage,
-            dice,
+            fixture,
+            rng,
             hosts: (0..count).collect(),
             drained: None,
             release: Release::default(),
@@ -100,9 +100,9 @@ impl User {
     }
 
     async fn step(&mut self) -> Result<()> {
-        let name = self.dice.pick(&NAMES);
+        let name = self.rng.pick(&NAMES);
         let format = self.release.format;
-        match self.dice.index(13) {
+        match self.rng.index(13) {
             0 | 1 => self.push(format, false).await,
             2 => self.push(format, true).await,
             3 => {
@@ -112,7 +112,7 @@ impl User {
             4 | 5 if self.previous.is_some() => self.roll_back().await,
             6 => {
                 let wrong = format!("wrong{}", self.value(name));
-                if self.dice.once_in(2) {
+                if self.rng.once_in(2) {
                     return self.set(name, &wrong, " --wait", 1).await;
                 }
                 self.set(name, &wrong, "", 0).await?;
@@ -135,8 +135,8 @@ impl User {
 
     async fn run(&mut self, command: &str, expected: i32) -> Result<String> {
         eprintln!("$ {command}");
-        let agent = self.dice.pick(&Vec::from_iter(self.hosts.clone()));
-        let (code, output) = typed(&self.stage, &[agent], command).await?;
+        let agent = self.rng.pick(&Vec::from_iter(self.hosts.clone()));
+        let (code, output) = run_cli(&self.fixture, &[agent], command).await?;
         ensure!(code == expected, "`{command}` exited with {code}: {output}");
         ensure!(!output.contains(MARKER), "`{command}` shows a secret: {output}");
         Ok(output)
@@ -148,7 +148,7 @@ impl User {
         let parts = |count| {
             (0..count).map(|part| format!("{MARKER}{:03}{part:04}", self.counter)).collect::<Vec<_>>()
         };
-        match (self.dice.index(6), self.secrets.get(name)) {
+        match (self.rng.index(6), self.secrets.get(name)) {
             (0, _) => parts(2000).concat(),
             (1, _) => parts(300).join("\n"),
             (2 | 3, Some(old)) => format!("{},{old}", parts(1).concat()),
@@ -157,7 +157,7 @@ impl User {
     }
 
     async fn set(&mut self, name: &str, value: &str, options: &str, code: i32) -> Result<()> {
-        let file = self.stage.dir().join("input.env");
+        let file = self.fixture.dir().join("input.env");
         fs::write(&file, format!("{name}='{value}'"))?;
         self.run(&format!("secrets import {}{options}", file.display()), code).await.map(drop)
     }
@@ -173,7 +173,7 @@ impl User {
         self.counter += 1;
         let mut new = Release { name: format!("release{}", self.counter), format, ..Release::default() };
         for folder in FOLDERS {
-            match self.dice.index(4) {
+            match self.rng.index(4) {
                 0 => (),
                 1 => new.writable.push(folder),
                 _ => new.persistent.push(folder),
@@ -186,8 +186,8 @@ impl User {
             case $FORMAT in {format}:*) ;; *) exit 4;; esac
             ! {is_broken} || exit 5"#
         );
-        let source = self.stage.release(&Recipe { first, ..Recipe::good(name) })?;
-        let instances = self.dice.pick(&[1, 1, 2]);
+        let source = self.fixture.release(&Recipe { first, ..Recipe::good(name) })?;
+        let instances = self.rng.pick(&[1, 1, 2]);
         let manifest = format!(
             "version = 1\n[service.web]\ninstances = {instances}\npersistent = {persistent:?}\nwritable = {writable:?}\n"
         );
@@ -220,24 +220,24 @@ impl User {
     }
 
     async fn grant(&mut self, host: usize) -> Result<()> {
-        says(&self.stage, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1)).await?;
+        wait_for_output(&self.fixture, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1)).await?;
         self.run(&format!("secrets grant h{}", host + 1), 0).await.map(drop)
     }
 
     /// The first host is never removed, because the harness asks it.
     async fn change_hosts(&mut self) -> Result<()> {
-        let host = self.dice.pick(&Vec::from_iter(self.hosts.clone()));
-        match (self.drained.take(), self.dice.index(3)) {
+        let host = self.rng.pick(&Vec::from_iter(self.hosts.clone()));
+        match (self.drained.take(), self.rng.index(3)) {
             (Some(drained), 0 | 1) if self.hosts.len() > 2 => {
-                self.stage.fleet.stop(drained).await?;
+                self.fixture.fleet.stop(drained).await?;
                 self.hosts.remove(&drained);
-                self.stage.another_leads(drained).await?;
+                self.fixture.wait_for_new_leader(drained).await?;
                 self.run(&format!("hosts remove h{} --reason test --yes", drained + 1), 0).await?;
             }
             (Some(drained), _) => drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?),
             (None, 0) if self.hosts.len() < 4 => {
-                let new = self.stage.fleet.add()?;
-                self.stage.fleet.start(new)?;
+                let new = self.fixture.fleet.add()?;
+                self.fixture.fleet.start(new)?;
                 self.grant(new).await?;
                 self.hosts.insert(new);
             }
@@ -247,17 +247,17 @@ impl User {
             }
             (None, _) => {
                 eprintln!("reboot h{}", host + 1);
-                self.stage.reboot(host)?;
+                self.fixture.reboot(host)?;
             }
         }
-        // No command has promised that a new or rebooted host is ready.
+        // No command has waited for a new or rebooted host to be ready.
         for host in self.serving() {
             let is_ready = async || {
                 self.check_process(host).await.ok()?;
-                let (code, _) = typed(&self.stage, &[host], "status").await.ok()?;
+                let (code, _) = run_cli(&self.fixture, &[host], "status").await.ok()?;
                 (code == 0).then_some(())
             };
-            within("the host serves", is_ready).await?;
+            poll_until("the host serves", is_ready).await?;
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl User {
         for upload in &self.uploads {
             ensure!(upload.exists(), "{} is lost", upload.path.display());
         }
-        let backup = self.stage.dir().join("backup");
+        let backup = self.fixture.dir().join("backup");
         self.run(&format!("cluster backup --to {}", backup.display()), 0).await?;
         ensure!(!String::from_utf8_lossy(&fs::read(&backup)?).contains(MARKER), "the backup has a secret");
         fs::remove_file(backup)?;
@@ -286,7 +286,7 @@ impl User {
 
     /// Returns the service's working directory.
     async fn check_process(&self, host: usize) -> Result<PathBuf> {
-        let agent = &self.stage.fleet.agents[host];
+        let agent = &self.fixture.fleet.agents[host];
         let response = answer(agent.address.ip()).await?;
         let mut root = None;
         for pid in service_pids(agent) {
