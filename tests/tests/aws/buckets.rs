@@ -5,32 +5,32 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use demo::cloud::{Cloud, quick};
 use fakeaws::{Fault, FaultKind};
-use tests::{Stage, packed, policy, typed, within};
+use tests::{TestFleet, packed, policy, run_cli, poll_until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_archive_in_a_bucket_reaches_every_host_though_an_answer_is_cut_off() -> Result<()> {
+async fn s3_archive_deploys_despite_a_truncated_response() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let mut stage = Stage::in_cloud(2, &cloud, "").await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let (root, archive) = packed(&stage, "release-1").await?;
+    let mut fixture = TestFleet::in_cloud(2, &cloud, "").await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let (root, archive) = packed(&fixture, "release-1").await?;
     fs::remove_dir_all(root)?;
-    let name = archive.file_name().and_then(|name| name.to_str()).context("its name")?;
+    let name = archive.file_name().and_then(|name| name.to_str()).context("a file name")?;
     let address = format!("s3://releases/web/{name}");
 
-    let (code, said) = typed(&stage, &[0], &format!("push {address} --service web")).await?;
-    ensure!(code == 5 && said.contains("there is no such bucket"), "{code}: {said}");
+    let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
+    ensure!(code == 5 && output.contains("there is no such bucket"), "{code}: {output}");
     cloud.control.put_object("releases", &format!("web/{name}"), fs::read(&archive)?).await?;
     cloud.control.add_fault(&Fault::of("s3:GetObject", FaultKind::Denied).calls(1)).await?;
-    let (code, said) = typed(&stage, &[0], &format!("push {address} --service web")).await?;
-    ensure!(code == 5 && said.contains("this host's role may not s3:GetObject"), "{code}: {said}");
+    let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
+    ensure!(code == 5 && output.contains("this host's role may not s3:GetObject"), "{code}: {output}");
 
     cloud.control.add_fault(&Fault::of("s3:GetObject", FaultKind::CutAnswer).calls(1)).await?;
-    // What is cut off before its first byte is told to whoever asked, who asks again.
-    let push = within("the bucket to answer", async || stage.push(&address, policy()).await.ok()).await?;
-    let ended = stage.watch(&push).ended().await?;
+    // A response that is cut off before its first byte fails the push, so retry.
+    let push = poll_until("the bucket to answer", async || fixture.push(&address, policy()).await.ok()).await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    stage.all_on(&push.release.context("a release")?.id).await?;
-    ensure!(cloud.control.faults().await?.is_empty(), "each was met");
+    fixture.all_on(&push.release.context("a release")?.id).await?;
+    ensure!(cloud.control.faults().await?.is_empty(), "some faults were not triggered");
     Ok(())
 }

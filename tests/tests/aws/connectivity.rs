@@ -3,25 +3,25 @@
 use anyhow::{Context, Result};
 use demo::fleet::Agent;
 use fakeaws::{Fault, FaultKind};
-use tests::{OneDaemon, PATIENCE, Stage};
+use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet};
 use tokio::{process::Command, time::timeout};
 
-use super::keys::World;
+use super::keys::AwsFixture;
 
 /// Runs the check, and returns its exit code and the lines of its standard output.
-async fn check(stage: &Stage, agent: &Agent) -> Result<(i32, Vec<String>)> {
-    let mut command = Command::new(stage.agent_program());
+async fn check(fixture: &TestFleet, agent: &Agent) -> Result<(i32, Vec<String>)> {
+    let mut command = Command::new(fixture.agent_program());
     demo::cloud::without_own_account(command.as_std_mut());
     command.args(["check", "--connect", "--config"]).arg(&agent.config);
     command.envs(agent.environment.iter().cloned()).kill_on_drop(true);
-    let output = timeout(PATIENCE, command.output()).await??;
+    let output = timeout(WAIT_TIMEOUT, command.output()).await??;
     let lines = String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect();
     Ok((output.status.code().context("an exit code")?, lines))
 }
 
 /// Checks that only this step fails, and that its line has these words.
-async fn assert_fails(stage: &Stage, step: &str, words: &str) -> Result<()> {
-    let (code, lines) = check(stage, &stage.fleet.agents[0]).await?;
+async fn assert_fails(fixture: &TestFleet, step: &str, words: &str) -> Result<()> {
+    let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     let failed: Vec<_> = lines.iter().filter(|line| !line.starts_with("ok: ")).collect();
     assert_eq!((code, failed.len()), (69, 1), "{lines:#?}");
     assert!(failed[0].starts_with(&format!("failed: {step}: ")) && failed[0].contains(words), "{lines:#?}");
@@ -30,14 +30,14 @@ async fn assert_fails(stage: &Stage, step: &str, words: &str) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_connect_names_the_failing_step() -> Result<()> {
-    let mut world = World::by_aws(3).await?;
-    let cloud = &world.cloud;
-    let stage = &mut world.stage;
-    let config = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    let mut setup = AwsFixture::by_aws(3).await?;
+    let cloud = &setup.cloud;
+    let fixture = &mut setup.fixture;
+    let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     config.replace("[service.web]\n", "[service.web]\nchannel = { url = 's3://releases/web' }\n")?;
     cloud.control.put_object("releases", "other", Vec::new()).await?;
 
-    let (code, lines) = check(stage, &stage.fleet.agents[0]).await?;
+    let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     let steps: Vec<_> =
         lines.iter().filter_map(|line| line.strip_prefix("ok: ")?.split(": ").next()).collect();
     assert_eq!(
@@ -54,20 +54,20 @@ async fn check_connect_names_the_failing_step() -> Result<()> {
         ("target groups", "elasticloadbalancing:DescribeTargetGroups"),
     ] {
         cloud.control.add_fault(&Fault::of(action, FaultKind::Denied)).await?;
-        assert_fails(stage, step, action).await?;
+        assert_fails(fixture, step, action).await?;
         cloud.control.clear_faults().await?;
     }
 
     config.replace("targetgroup/web/", "targetgroup/typo/")?;
-    assert_fails(stage, "target groups", "typo").await?;
+    assert_fails(fixture, "target groups", "typo").await?;
     config.replace("targetgroup/typo/", "targetgroup/web/")?;
 
-    stage.fleet.kill(0)?;
-    assert_fails(stage, "cluster", "start the agent").await?;
+    fixture.fleet.kill(0)?;
+    assert_fails(fixture, "cluster", "start the agent").await?;
 
-    stage.fleet.kill(1)?;
-    stage.fleet.kill(2)?;
-    let (_, lines) = check(stage, &stage.fleet.agents[0]).await?;
+    fixture.fleet.kill(1)?;
+    fixture.fleet.kill(2)?;
+    let (_, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     assert!(
         lines[2].starts_with("failed: peers: 0 of 2 answer") && lines[2].contains("TCP port 7100"),
         "{lines:#?}"

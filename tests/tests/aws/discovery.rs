@@ -3,7 +3,7 @@
 use anyhow::Result;
 use demo::cloud::{Cloud, quick};
 use fakeaws::{Act, Fault, FaultKind, NewKey, Settings};
-use tests::{Stage, ends_with, typed_with};
+use tests::{TestFleet, expect_exit, run_cli_with};
 
 /// The environment of a user who is signed in to the fake AWS.
 async fn signed_in(cloud: &Cloud) -> Result<Vec<(String, String)>> {
@@ -23,29 +23,29 @@ async fn signed_in(cloud: &Cloud) -> Result<Vec<(String, String)>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn saved_fleet_follows_its_tag_to_a_new_host() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let mut stage = Stage::in_cloud(3, &cloud, "").await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
+    let mut fixture = TestFleet::in_cloud(3, &cloud, "").await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
     let user = signed_in(&cloud).await?;
-    let tls = stage.dir().join(demo::trust::PERSON);
+    let tls = fixture.dir().join(demo::trust::PERSON);
     for command in [
         "status --agent ec2:demo".into(),
         format!("fleets add prod --agent ec2:demo --tls {}", tls.display()),
     ] {
-        let (code, output) = typed_with(&stage, &user, &[], &command).await?;
+        let (code, output) = run_cli_with(&fixture, &user, &[], &command).await?;
         assert_eq!(code, 0, "{command}: {output}");
     }
 
-    let new = stage.fleet.add()?;
-    cloud.launch(&stage.fleet.agents[new]).await?;
-    stage.fleet.start(new)?;
-    stage.fleet.formed().await?;
+    let new = fixture.fleet.add()?;
+    cloud.launch(&fixture.fleet.agents[new]).await?;
+    fixture.fleet.start(new)?;
+    fixture.fleet.formed().await?;
     for old in 0..new {
-        stage.fleet.lose(old)?;
-        cloud.control.act(&stage.fleet.agents[old].host, Act::Terminate).await?;
+        fixture.fleet.lose(old)?;
+        cloud.control.act(&fixture.fleet.agents[old].host, Act::Terminate).await?;
     }
     // The cluster has no majority now, but `whoami` needs none.
-    let (code, output) = typed_with(&stage, &user, &[], "--fleet prod whoami").await?;
+    let (code, output) = run_cli_with(&fixture, &user, &[], "--fleet prod whoami").await?;
     assert_eq!(code, 0, "{output}");
     Ok(())
 }
@@ -53,12 +53,12 @@ async fn saved_fleet_follows_its_tag_to_a_new_host() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_discovery_names_its_cause() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let stage = Stage::in_cloud(1, &cloud, "").await?;
+    let fixture = TestFleet::in_cloud(1, &cloud, "").await?;
     let user = signed_in(&cloud).await?;
-    let fails = async |command, cause| ends_with(&stage, &user, 0, command, (69, cause)).await;
+    let fails = async |command, cause| expect_exit(&fixture, &user, 0, command, (69, cause)).await;
     fails("status --agent ec2:other", "has the tag deployinator:cluster=other").await?;
     fails("status --agent ec2-public:demo", "and a public address").await?;
-    cloud.control.act(&stage.fleet.agents[0].host, Act::Stop).await?;
+    cloud.control.act(&fixture.fleet.agents[0].host, Act::Stop).await?;
     fails("status --agent ec2:demo", "no running instance in eu-central-1").await?;
     cloud.control.add_fault(&Fault::of("ec2:DescribeInstances", FaultKind::Denied)).await?;
     fails("status --agent ec2:demo", "your AWS identity has ec2:DescribeInstances").await?;

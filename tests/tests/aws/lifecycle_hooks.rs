@@ -9,7 +9,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{LaunchHook, LifecycleState, ScalingOptions, TerminationHook};
-use tests::{Stage, answer, done, policy, says, within};
+use tests::{TestFleet, answer, run_ok, policy, wait_for_output, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -36,28 +36,28 @@ fn hooks(launch_timeout: Duration) -> ScalingOptions {
 }
 
 /// Starts one more host, which waits for the launch hook. Returns its id.
-async fn scale_out(cloud: &Cloud, stage: &mut Stage, timeout: Duration) -> Result<String> {
-    let number = stage.fleet.add()?;
-    let host = stage.fleet.agents[number].host.clone();
-    cloud.launch(&stage.fleet.agents[number]).await?;
+async fn scale_out(cloud: &Cloud, fixture: &mut TestFleet, timeout: Duration) -> Result<String> {
+    let number = fixture.fleet.add()?;
+    let host = fixture.fleet.agents[number].host.clone();
+    cloud.launch(&fixture.fleet.agents[number]).await?;
     belongs_to_group(cloud, &host, &hooks(timeout)).await?;
     cloud.control.scale_out(&host).await?;
-    stage.fleet.start(number)?;
+    fixture.fleet.start(number)?;
     Ok(host)
 }
 
-async fn formed(cloud: &Cloud, hosts: usize, settings: &str) -> Result<Stage> {
-    let mut stage = Stage::in_cloud(hosts, cloud, settings).await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "secrets list", "web has no secrets").await?;
-    Ok(stage)
+async fn formed(cloud: &Cloud, hosts: usize, settings: &str) -> Result<TestFleet> {
+    let mut fixture = TestFleet::in_cloud(hosts, cloud, settings).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "secrets list", "web has no secrets").await?;
+    Ok(fixture)
 }
 
-async fn import_secret(stage: &Stage) -> Result<String> {
-    let file = stage.dir().join("secrets.env");
+async fn import_secret(fixture: &TestFleet) -> Result<String> {
+    let file = fixture.dir().join("secrets.env");
     fs::write(&file, "PASSWORD=made-up\n")?;
-    done(stage, &[0], &format!("secrets import {}", file.display())).await
+    run_ok(fixture, &[0], &format!("secrets import {}", file.display())).await
 }
 
 async fn state(cloud: &Cloud, host: &str) -> Option<LifecycleState> {
@@ -66,7 +66,7 @@ async fn state(cloud: &Cloud, host: &str) -> Option<LifecycleState> {
 
 async fn reaches(cloud: &Cloud, host: &str, wanted: LifecycleState) -> Result<()> {
     let has_reached = async || (state(cloud, host).await? == wanted).then_some(());
-    within(&format!("{host} is {wanted:?}"), has_reached).await
+    poll_until(&format!("{host} is {wanted:?}"), has_reached).await
 }
 
 async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
@@ -76,12 +76,12 @@ async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
 
 /// Checks that a host without targets extends its termination hook instead of completing it.
 async fn holds_termination(cloud: &Cloud, host: &str) -> Result<()> {
-    within("its target is gone", async || {
+    poll_until("the target is deregistered", async || {
         cloud.control.targets(SERVICE).await.ok()?.iter().all(|it| it.id != host).then_some(())
     })
     .await?;
     let before = calls(cloud, host, HEARTBEAT).await.context("count the calls")?;
-    within("two more heartbeats", async || {
+    poll_until("two more heartbeats", async || {
         (calls(cloud, host, HEARTBEAT).await? >= before + 2).then_some(())
     })
     .await?;
@@ -105,7 +105,7 @@ async fn receives(listener: &TcpListener, text: &str) -> Result<()> {
             }
         }
     };
-    tokio::time::timeout(tests::PATIENCE, receive)
+    tokio::time::timeout(tests::WAIT_TIMEOUT, receive)
         .await
         .with_context(|| format!("a notification has {text:?}"))?
 }
@@ -113,18 +113,18 @@ async fn receives(listener: &TcpListener, text: &str) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let mut stage = formed(&cloud, 1, "").await?;
-    let gate = stage.dir().join("closed");
-    let waiting = stage.dir().join("waiting");
+    let mut fixture = formed(&cloud, 1, "").await?;
+    let gate = fixture.dir().join("closed");
+    let waiting = fixture.dir().join("waiting");
     let first = format!("while [ -e {} ]; do echo >> {}; sleep 0.1; done", gate.display(), waiting.display());
-    let source = stage.release(&Recipe { first, ..Recipe::good("release-1") })?;
-    let push = stage.push(&source, policy()).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    let source = fixture.release(&Recipe { first, ..Recipe::good("release-1") })?;
+    let push = fixture.push(&source, policy()).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
 
     fs::write(&gate, "")?;
-    let host = scale_out(&cloud, &mut stage, NEVER).await?;
+    let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     // The agent checks every second whether it is ready.
-    within("the service has been starting for 2 s", async || {
+    poll_until("the service has been starting for 2 s", async || {
         (fs::read(&waiting).ok()?.len() > 20).then_some(())
     })
     .await?;
@@ -141,16 +141,16 @@ async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_without_a_release() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let mut stage = formed(&cloud, 1, "").await?;
-    let host = scale_out(&cloud, &mut stage, NEVER).await?;
+    let mut fixture = formed(&cloud, 1, "").await?;
+    let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     reaches(&cloud, &host, LifecycleState::InService).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
-    let (cloud, mut stage, _) = serving().await?;
-    done(&stage, &[0], "stop web --reason test --yes --wait").await?;
-    let host = scale_out(&cloud, &mut stage, NEVER).await?;
+    let (cloud, mut fixture, _) = serving().await?;
+    run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
+    let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     reaches(&cloud, &host, LifecycleState::InService).await?;
     let targets = cloud.control.targets(SERVICE).await?;
     assert!(targets.iter().all(|it| it.id != host), "{targets:?}");
@@ -160,70 +160,70 @@ async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let mut stage = formed(&cloud, 1, "").await?;
-    let output = import_secret(&stage).await?;
+    let mut fixture = formed(&cloud, 1, "").await?;
+    let output = import_secret(&fixture).await?;
     assert!(output.contains("deployinator secrets grant --future-hosts --service web"), "{output}");
-    stage.serve(&Recipe::good("release-1")).await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
 
-    let host = scale_out(&cloud, &mut stage, Duration::from_secs(15)).await?;
-    says(&stage, "status", &format!("deployinator secrets grant {host} --service web")).await?;
+    let host = scale_out(&cloud, &mut fixture, Duration::from_secs(15)).await?;
+    wait_for_output(&fixture, "status", &format!("deployinator secrets grant {host} --service web")).await?;
     reaches(&cloud, &host, LifecycleState::Terminated).await?;
-    stage.fleet.lose(1)?;
+    fixture.fleet.lose(1)?;
 
-    done(&stage, &[0], "secrets grant --future-hosts").await?;
-    let host = scale_out(&cloud, &mut stage, NEVER).await?;
+    run_ok(&fixture, &[0], "secrets grant --future-hosts").await?;
+    let host = scale_out(&cloud, &mut fixture, NEVER).await?;
     reaches(&cloud, &host, LifecycleState::InService).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn last_copy_of_a_secret_holds_the_termination_until_a_grant() -> Result<()> {
+async fn last_secret_copy_delays_termination() -> Result<()> {
     let receiver = TcpListener::bind("127.0.0.1:0").await?;
     let url = tempfile::NamedTempFile::new()?;
     fs::write(&url, format!("http://{}/", receiver.local_addr()?))?;
     let cloud = Cloud::start(&quick()).await?;
     let notify = format!("[notify.team]\nformat = 'slack'\nurl_file = {:?}\n", url.path());
-    let mut stage = formed(&cloud, 1, &notify).await?;
-    import_secret(&stage).await?;
-    let old = stage.fleet.agents[0].host.clone();
+    let mut fixture = formed(&cloud, 1, &notify).await?;
+    import_secret(&fixture).await?;
+    let old = fixture.fleet.agents[0].host.clone();
     belongs_to_group(&cloud, &old, &hooks(NEVER)).await?;
-    let new = scale_out(&cloud, &mut stage, NEVER).await?;
+    let new = scale_out(&cloud, &mut fixture, NEVER).await?;
     reaches(&cloud, &new, LifecycleState::InService).await?;
 
     cloud.control.scale_in(&old).await?;
     let notice = "is being terminated, and has the last copy of the secrets of web";
     receives(&receiver, &format!("{old} {notice}")).await?;
-    says(&stage, "status", notice).await?;
+    wait_for_output(&fixture, "status", notice).await?;
     holds_termination(&cloud, &old).await?;
 
-    done(&stage, &[0], &format!("secrets grant {new}")).await?;
+    run_ok(&fixture, &[0], &format!("secrets grant {new}")).await?;
     reaches(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
-    let values = fs::read_to_string(stage.fleet.agents[1].state.join("services/web/secrets/values.json"))?;
+    let values = fs::read_to_string(fixture.fleet.agents[1].state.join("services/web/secrets/values.json"))?;
     assert!(values.contains("made-up"), "the new host lacks the secret");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn last_copy_of_an_upload_holds_the_termination_until_a_new_host_has_it() -> Result<()> {
+async fn last_upload_copy_delays_termination() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
     // Otherwise the hosts would read the directory from this machine.
-    let mut stage = formed(&cloud, 1, "sources = ['upload']\n").await?;
-    stage.set_policy("").await?;
-    let source = stage.release(&Recipe::good("release-1"))?;
-    done(&stage, &[0], &format!("push {source} --wait")).await?;
-    let release = answer(stage.fleet.agents[0].address.ip()).await?;
-    let old = stage.fleet.agents[0].host.clone();
+    let mut fixture = formed(&cloud, 1, "sources = ['upload']\n").await?;
+    fixture.set_policy("").await?;
+    let source = fixture.release(&Recipe::good("release-1"))?;
+    run_ok(&fixture, &[0], &format!("push {source} --wait")).await?;
+    let release = answer(fixture.fleet.agents[0].address.ip()).await?;
+    let old = fixture.fleet.agents[0].host.clone();
     belongs_to_group(&cloud, &old, &hooks(NEVER)).await?;
 
     cloud.control.scale_in(&old).await?;
-    says(&stage, "status", "is being terminated, and has the last copy of release").await?;
+    wait_for_output(&fixture, "status", "is being terminated, and has the last copy of release").await?;
     holds_termination(&cloud, &old).await?;
 
-    let new = scale_out(&cloud, &mut stage, NEVER).await?;
+    let new = scale_out(&cloud, &mut fixture, NEVER).await?;
     reaches(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
-    stage.fleet.lose(0)?;
+    fixture.fleet.lose(0)?;
     reaches(&cloud, &new, LifecycleState::InService).await?;
-    assert_eq!(answer(stage.fleet.agents[1].address.ip()).await?, release);
+    assert_eq!(answer(fixture.fleet.agents[1].address.ip()).await?, release);
     Ok(())
 }

@@ -9,10 +9,10 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
-use tests::ends_with;
+use tests::expect_exit;
 use tokio::{net::TcpListener, task::JoinSet};
 
-use crate::keys::World;
+use crate::keys::AwsFixture;
 
 const LOGIN_SESSION: &str = "arn:aws:iam::123456789012:user/engineer";
 /// Named by the SHA-256 of [`LOGIN_SESSION`].
@@ -69,7 +69,7 @@ async fn answer(request: Request<Incoming>, key: AccessKey) -> Result<Response<F
 
 /// A fleet of one host, and a user who has only the profile `work`.
 struct User {
-    world: World,
+    setup: AwsFixture,
     key: AccessKey,
     home: PathBuf,
     endpoint: String,
@@ -78,13 +78,13 @@ struct User {
 
 impl User {
     async fn with(profile: &str) -> Result<Self> {
-        let world = World::by_aws(1).await?;
-        let key = world.cloud.control.make_key(&NewKey::session("Developer", "ann")).await?;
+        let setup = AwsFixture::by_aws(1).await?;
+        let key = setup.cloud.control.make_key(&NewKey::session("Developer", "ann")).await?;
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let endpoint = format!("http://{}", listener.local_addr()?);
         let mut services = JoinSet::new();
         services.spawn(sign_in_services(listener, key.clone()));
-        let user = Self { home: world.stage.dir().join("home"), world, key, endpoint, _services: services };
+        let user = Self { home: setup.fixture.dir().join("home"), setup, key, endpoint, _services: services };
         user.write(".aws/config", &format!("[profile work]\n{profile}\n"))?;
         Ok(user)
     }
@@ -99,7 +99,7 @@ impl User {
     async fn whoami(&self, expected: (i32, &str)) -> Result<String> {
         let settings = tempfile::tempdir_in(&self.home)?;
         let config = self.home.join(".aws/config");
-        let environment = self.world.user(&[
+        let environment = self.setup.user(&[
             ("HOME", &self.home.to_string_lossy()),
             ("XDG_CONFIG_HOME", &settings.path().to_string_lossy()),
             ("AWS_CONFIG_FILE", &config.to_string_lossy()),
@@ -111,14 +111,14 @@ impl User {
             ("HTTPS_PROXY", &self.endpoint),
             ("NO_PROXY", ""),
         ]);
-        ends_with(&self.world.stage, &environment, 0, "whoami", expected).await
+        expect_exit(&self.setup.fixture, &environment, 0, "whoami", expected).await
     }
 }
 
 const SIGNED_IN: (i32, &str) = (0, "authenticated by aws");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_sign_on_profile_works_until_its_session_expires() -> Result<()> {
+async fn sso_profile_works_until_its_session_expires() -> Result<()> {
     let user = User::with(
         "sso_session = company\nsso_account_id = 123456789012\nsso_role_name = Developer\n\
          [sso-session company]\nsso_region = eu-central-1\nsso_start_url = https://company.example/start",
@@ -140,7 +140,7 @@ async fn a_single_sign_on_profile_works_until_its_session_expires() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_aws_login_profile_works_until_its_session_expires() -> Result<()> {
+async fn aws_login_profile_works_until_its_session_expires() -> Result<()> {
     let user = User::with(&format!("login_session = {LOGIN_SESSION}")).await?;
     // A P-256 key whose bytes are all 1.
     let label = "EC PRIVATE KEY";
@@ -166,7 +166,7 @@ async fn an_aws_login_profile_works_until_its_session_expires() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_credential_process_runs_once_and_its_error_output_stays_local() -> Result<()> {
+async fn credential_process_runs_once_and_hides_stderr() -> Result<()> {
     let user = User::with("credential_process = sh $HOME/process").await?;
     let AccessKey { id, secret, token } = &user.key;
     let output = json!({ "Version": 1, "AccessKeyId": id, "SecretAccessKey": secret, "SessionToken": token });
@@ -175,7 +175,7 @@ async fn a_credential_process_runs_once_and_its_error_output_stays_local() -> Re
     assert_eq!(fs::read_to_string(user.home.join("runs"))?, "run\n");
 
     user.write("process", "echo confidential >&2\nexit 3\n")?;
-    let said = user.whoami((5, "run the credential_process of profile work to see its error")).await?;
-    ensure!(!said.contains("confidential"), "{said}");
+    let message = user.whoami((5, "run the credential_process of profile work to see its error")).await?;
+    ensure!(!message.contains("confidential"), "{message}");
     Ok(())
 }

@@ -4,21 +4,21 @@ use std::{io::ErrorKind, net::TcpListener};
 
 use anyhow::Result;
 use demo::cloud::{Cloud, quick};
-use tests::{OneDaemon, Stage};
+use tests::{AgentCommand, TestFleet};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_metadata_service_is_never_asked_through_a_proxy() -> Result<()> {
+async fn metadata_requests_bypass_the_proxy() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
-    let stage = Stage::in_cloud(1, &cloud, "").await?;
+    let fixture = TestFleet::in_cloud(1, &cloud, "").await?;
     let proxy = TcpListener::bind("127.0.0.1:0")?;
     proxy.set_nonblocking(true)?;
-    let agent = &stage.fleet.agents[0];
-    let mut daemon = OneDaemon::new(stage.agent_program(), &agent.config);
+    let agent = &fixture.fleet.agents[0];
+    let mut daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
     daemon.environment.clone_from(&agent.environment);
     daemon.environment.push(("HTTP_PROXY".into(), format!("http://{}", proxy.local_addr()?)));
     daemon.environment.push(("NO_PROXY".into(), String::new()));
-    let ended = daemon.checks().await?;
-    assert!(ended.code == 0 && ended.said.contains(&format!("ok: host {}", agent.host)), "{ended:?}");
+    let ended = daemon.check().await?;
+    assert!(ended.code == 0 && ended.output.contains(&format!("ok: host {}", agent.host)), "{ended:?}");
     // The target group's settings are read with the role's credentials, which come from the metadata service too.
     let calls = cloud.control.calls().await?;
     assert!(calls.iter().any(|count| count.action.starts_with("elasticloadbalancing:")), "{calls:#?}");

@@ -1,4 +1,4 @@
-//! What a target group forgets of a target, and the agent does not.
+//! The agent remembers target attributes that deregistration discards.
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase};
@@ -11,11 +11,11 @@ use demo::{
 use fakeaws::{GroupOptions, TargetType};
 use http_body_util::Full;
 use hyper::Request;
-use tests::{PATIENCE, Stage, policy};
+use tests::{WAIT_TIMEOUT, TestFleet, policy};
 
 use crate::in_phase;
 
-/// Registers an address as an operator does it whose hosts are outside of the group's VPC.
+/// Registers an address manually, as an operator does for hosts outside the group's VPC.
 async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
     let account = cloud.account();
     let authority = account.api.trim_start_matches("http://");
@@ -34,27 +34,27 @@ async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_agent_that_is_killed_while_its_host_is_out_registers_it_with_its_zone() -> Result<()> {
+async fn restarted_agent_reregisters_with_the_same_zone() -> Result<()> {
     let ips = GroupOptions { target_type: TargetType::Ip, ..quick() };
     let cloud = Cloud::start(&ips).await?;
-    let mut stage = Stage::in_cloud(3, &cloud, "").await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    for agent in &stage.fleet.agents {
+    let mut fixture = TestFleet::in_cloud(3, &cloud, "").await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    for agent in &fixture.fleet.agents {
         register_by_hand(&cloud, &agent.address.ip().to_string()).await?;
     }
-    // From now on nobody is taken without a zone.
+    // From now on, registration requires a zone.
     cloud.control.put_group(SERVICE, &GroupOptions { outside: true, ..ips }).await?;
-    let source = stage.release(&Recipe { start_ms: 2_000, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
+    let source = fixture.release(&Recipe { start_ms: 2_000, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
     let phase = HostPhase::Probing;
     let probes = |status: &v1::StatusResponse| in_phase(status, phase).is_some();
-    let status = stage.fleet.wait_for("a host probes", PATIENCE, probes).await?;
-    let number = stage.number(&in_phase(&status, phase).context("the host")?)?;
-    stage.fleet.kill(number)?;
-    stage.fleet.start(number)?;
-    let ended = stage.watch(&push).ended().await?;
+    let status = fixture.fleet.wait_for("a host probes", WAIT_TIMEOUT, probes).await?;
+    let number = fixture.number(&in_phase(&status, phase).context("the host")?)?;
+    fixture.fleet.kill(number)?;
+    fixture.fleet.start(number)?;
+    let ended = fixture.watch(&push).ended().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
     let targets = cloud.control.targets(SERVICE).await?;
     ensure!(targets.len() == 3 && targets.iter().all(|target| target.state == "healthy"), "{targets:?}");

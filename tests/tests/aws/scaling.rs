@@ -1,4 +1,4 @@
-//! Hosts that are taken away by their Auto Scaling group, or by EC2 itself.
+//! Hosts that Auto Scaling or EC2 terminates.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use demo::{
     load::{Load, LoadOptions, Totals},
 };
 use fakeaws::{Fault, FaultKind, GroupOptions, SCALING_TAG, ScalingOptions, TerminationHook};
-use tests::{PATIENCE, Stage, answer, host, phase_of, within};
+use tests::{WAIT_TIMEOUT, TestFleet, answer, host, phase_of, poll_until};
 
 use super::{serving, serving_behind};
 
-/// Makes a host's instance one of an Auto Scaling group.
+/// Adds a host's instance to an Auto Scaling group.
 pub(super) async fn belongs_to_group(cloud: &Cloud, host: &str, options: &ScalingOptions) -> Result<()> {
     let tags = [TAG, (SCALING_TAG, "web")].map(|(name, value)| (name.to_owned(), value.to_owned()));
     cloud.control.put_scaling_group("web", options).await?;
@@ -22,87 +22,87 @@ pub(super) async fn belongs_to_group(cloud: &Cloud, host: &str, options: &Scalin
     Ok(cloud.control.set_lifecycle(host, Some("InService")).await?)
 }
 
-/// Has its group take a host away under load, and switches it off once its instance is terminated. Returns what became of the requests.
-async fn taken_away(cloud: &Cloud, stage: &mut Stage, number: usize) -> Result<Totals> {
-    // So many that each host has some in flight at any time, and so long that they are when it is switched off.
+/// Scales a host in under load, and kills it once its instance is terminated. Returns the request totals.
+async fn scale_in_under_load(cloud: &Cloud, fixture: &mut TestFleet, number: usize) -> Result<Totals> {
+    // Enough long requests that every host has some in flight when it is killed.
     let options = LoadOptions { long_workers: 24, long_ms: 2_000..=3_000, ..LoadOptions::new(cloud.front) };
-    let load = Load::start_for_test(LoadOptions { think: tests::THINK, ..options });
-    let taken = stage.fleet.agents[number].host.clone();
-    within("it to have requests in flight", async || {
+    let load = Load::start_for_test(LoadOptions { think: tests::THINK_TIME, ..options });
+    let victim = fixture.fleet.agents[number].host.clone();
+    poll_until("the host has requests in flight", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
-        targets.into_iter().find(|target| target.id == taken && target.in_flight > 4)
+        targets.into_iter().find(|target| target.id == victim && target.in_flight > 4)
     })
     .await?;
-    cloud.control.scale_in(&taken).await?;
-    within("its instance to be terminated", async || {
+    cloud.control.scale_in(&victim).await?;
+    poll_until("the instance is terminated", async || {
         let instances = cloud.control.instances().await.ok()?;
-        instances.into_iter().find(|instance| instance.id == taken && instance.state != "running")
+        instances.into_iter().find(|instance| instance.id == victim && instance.state != "running")
     })
     .await?;
-    stage.fleet.lose(number)?;
+    fixture.fleet.lose(number)?;
     Ok(load.stop().await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_that_scales_in_cuts_off_no_request_as_the_host_leaves_by_itself() -> Result<()> {
+async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
     // Longer than the hook waits without a heartbeat.
     let drain = GroupOptions { deregistration_delay: Duration::from_secs(6), ..quick() };
-    let (cloud, mut stage, _) = serving_behind(&drain).await?;
+    let (cloud, mut fixture, _) = serving_behind(&drain).await?;
     let hook =
         TerminationHook { name: "deployinator".into(), timeout: Duration::from_secs(5), notifies: None };
     let before_hooks = Duration::from_secs(1);
     let options = ScalingOptions { hooks: vec![hook], before_hooks, ..ScalingOptions::default() };
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         belongs_to_group(&cloud, &agent.host, &options).await?;
     }
-    let totals = taken_away(&cloud, &mut stage, 2).await?;
+    let totals = scale_in_under_load(&cloud, &mut fixture, 2).await?;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     let two_are_left = |status: &v1::StatusResponse| status.services[0].hosts.len() == 2;
-    stage.fleet.wait_for("the fleet has forgotten the host", PATIENCE, two_are_left).await?;
+    fixture.fleet.wait_for("the fleet has forgotten the host", WAIT_TIMEOUT, two_are_left).await?;
 
-    // The same with a host that is not told: its hook times out.
-    let unaware = stage.fleet.agents[1].host.clone();
+    // Control case: this host cannot see the termination notice, so its hook times out.
+    let unaware = fixture.fleet.agents[1].host.clone();
     let fault = Fault::of("imds:meta-data/autoscaling/*", FaultKind::Denied).by(&unaware);
     cloud.control.add_fault(&fault).await?;
-    let totals = taken_away(&cloud, &mut stage, 1).await?;
-    assert!(totals.failed > 0, "the load would not notice: {totals:#?}");
+    let totals = scale_in_under_load(&cloud, &mut fixture, 1).await?;
+    assert!(totals.failed > 0, "the load should detect an undrained host: {totals:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_host_leaves_comes_back_if_it_may_stay_and_leaves_without_a_quorum_too() -> Result<()>
+async fn spot_interruption_drains_even_without_quorum() -> Result<()>
 {
-    let (cloud, mut stage, first) = serving().await?;
+    let (cloud, mut fixture, first) = serving().await?;
     let release = first.release.context("a release")?.id;
-    let taken = stage.fleet.agents[0].host.clone();
-    cloud.control.interrupt(&taken, Some("terminate")).await?;
-    let is_out = |status: &v1::StatusResponse| phase_of(status, &taken) == v1::HostPhase::Parked;
-    let status = stage.fleet.wait_for("the host is out of service", PATIENCE, is_out).await?;
-    let by = host(&status, &taken).and_then(|host| host.excluded.clone()).context("who has taken it out")?;
+    let victim = fixture.fleet.agents[0].host.clone();
+    cloud.control.interrupt(&victim, Some("terminate")).await?;
+    let is_out = |status: &v1::StatusResponse| phase_of(status, &victim) == v1::HostPhase::Parked;
+    let status = fixture.fleet.wait_for("the host is out of service", WAIT_TIMEOUT, is_out).await?;
+    let by = host(&status, &victim).and_then(|host| host.excluded.clone()).context("the exclusion")?;
     assert_eq!(by.name, "a spot interruption");
     assert!(by.reason.starts_with("EC2 is to terminate the instance at 20"), "{by:?}");
-    cloud.control.interrupt(&taken, None).await?;
-    let status = stage.all_on(&release).await?;
-    let back = host(&status, &taken).context("the host")?;
+    cloud.control.interrupt(&victim, None).await?;
+    let status = fixture.all_on(&release).await?;
+    let back = host(&status, &victim).context("the host")?;
     assert_eq!((&back.excluded, &back.parked), (&None, &None));
 
     for number in [1, 2] {
-        stage.fleet.kill(number)?;
+        fixture.fleet.kill(number)?;
     }
-    cloud.control.interrupt(&taken, Some("terminate")).await?;
-    within("its target to be gone", async || {
+    cloud.control.interrupt(&victim, Some("terminate")).await?;
+    poll_until("the target is deregistered", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
-        targets.iter().all(|target| target.id != taken).then_some(())
+        targets.iter().all(|target| target.id != victim).then_some(())
     })
     .await?;
-    assert_eq!(answer(stage.fleet.agents[0].address.ip()).await?, release, "what runs there runs on");
-    cloud.control.interrupt(&taken, None).await?;
+    assert_eq!(answer(fixture.fleet.agents[0].address.ip()).await?, release, "the service should keep running");
+    cloud.control.interrupt(&victim, None).await?;
     for number in [1, 2] {
-        stage.fleet.start(number)?;
+        fixture.fleet.start(number)?;
     }
-    within("it to serve again", async || {
+    poll_until("the host serves again", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
-        targets.into_iter().find(|target| target.id == taken && target.state == "healthy")
+        targets.into_iter().find(|target| target.id == victim && target.state == "healthy")
     })
     .await?;
     Ok(())

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use tests::{code_block, code_blocks, http, within};
+use tests::{code_block, code_blocks, http, poll_until};
 use tokio::process::Command;
 
 use crate::site::venv;
@@ -28,7 +28,7 @@ fn free_address() -> Result<SocketAddr> {
 
 async fn assert_finds_new_file(address: SocketAddr, url: &str, folder: &Path) -> Result<()> {
     let request = format!("GET {url}/new.js");
-    let (status, _) = within("the server answers", async || http(address, &request).await.ok()).await?;
+    let (status, _) = poll_until("the server answers", async || http(address, &request).await.ok()).await?;
     assert_eq!(status, 404);
     fs::write(folder.join("new.js"), "new")?;
     assert_eq!(http(address, &request).await?, (200, "new".into()));

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use demo::load::Load;
 use rustix::process::Signal;
-use tests::{PATIENCE, hold, keeper_of, signal, within};
+use tests::{WAIT_TIMEOUT, hold, keeper_of, signal, poll_until};
 
 use crate::{
     notes::ALL_STEPS,
@@ -26,31 +26,31 @@ impl Rename {
         ALL_STEPS.iter().try_for_each(|step| site.write(&format!("/gates/{step}"), ""))?;
         site.write("policy.toml", "soak = '300ms'\ncontract_after = '0s'\n")?;
         site.run("deployinator push ./renamed --policy policy.toml", 0).await?;
-        let release = site.stage.history_at(0).await?.remove(0).target.context("a release")?.id;
+        let release = site.fixture.history_at(0).await?.remove(0).target.context("a release")?.id;
         Ok(Self { load, site, release })
     }
 
     /// Waits until a step is at its gate, and returns its host.
     async fn host_of(&self, step: &str) -> Result<usize> {
         let file = self.site.path(&format!("/gates/{step}.waiting"));
-        let host = async || self.site.stage.fleet.number(fs::read_to_string(&file).ok()?.trim());
-        within(&format!("{step} is at its gate"), host).await
+        let host = async || self.site.fixture.fleet.number(fs::read_to_string(&file).ok()?.trim());
+        poll_until(&format!("{step} is at its gate"), host).await
     }
 
     async fn open_gate(&self, step: &str) -> Result<()> {
         let gate = self.site.path(&format!("/gates/{step}"));
         fs::remove_file(&gate)?;
         let has_passed = async || (!gate.with_extension("waiting").exists()).then_some(());
-        within(&format!("{step} has passed its gate"), has_passed).await
+        poll_until(&format!("{step} has passed its gate"), has_passed).await
     }
 
     async fn start_agent(&mut self, host: usize) -> Result<()> {
-        self.site.stage.fleet.start(host)?;
-        self.site.stage.wait_at(host, "the agent is back", |status| !status.stale).await.map(drop)
+        self.site.fixture.fleet.start(host)?;
+        self.site.fixture.wait_at(host, "the agent is back", |status| !status.stale).await.map(drop)
     }
 
     async fn completes_after(mut self, steps: &[&str]) -> Result<()> {
-        self.site.stage.all_on(&self.release).await?;
+        self.site.fixture.all_on(&self.release).await?;
         // A higher generation is deployed only once the contract is recorded as succeeded.
         self.site.write_server("third/bin/serve", "body")?;
         self.site.write("third/deployinator.toml", "[schema]\ngeneration = 3\ntolerates = 2\n")?;
@@ -68,9 +68,9 @@ async fn each_step_outlives_its_agent() -> Result<()> {
     for step in ALL_STEPS {
         let host = rename.host_of(step).await?;
         // The second agent finds the step running, and the third finds it finished.
-        rename.site.stage.fleet.kill(host)?;
+        rename.site.fixture.fleet.kill(host)?;
         rename.start_agent(host).await?;
-        rename.site.stage.fleet.kill(host)?;
+        rename.site.fixture.fleet.kill(host)?;
         rename.open_gate(step).await?;
         rename.start_agent(host).await?;
     }
@@ -78,21 +78,21 @@ async fn each_step_outlives_its_agent() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_repeats_no_step() -> Result<()> {
+async fn new_leader_repeats_no_step() -> Result<()> {
     let mut rename = Rename::start().await?;
     for step in ALL_STEPS {
         rename.host_of(step).await?;
-        let leader = rename.site.stage.leader().await?;
-        rename.site.stage.fleet.kill(leader)?;
+        let leader = rename.site.fixture.leader().await?;
+        rename.site.fixture.fleet.kill(leader)?;
         rename.open_gate(step).await?;
-        rename.site.stage.another_leads(leader).await?;
+        rename.site.fixture.wait_for_new_leader(leader).await?;
         rename.start_agent(leader).await?;
     }
     rename.completes_after(&ALL_STEPS).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
+async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
     let mut rename = Rename::start().await?;
     let resolve = |verdict| format!("migration resolve {} {verdict} --reason checked --yes", rename.release);
     let remedies = [
@@ -103,10 +103,10 @@ async fn a_step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
     ];
     for (step, (reason, remedy)) in ALL_STEPS.into_iter().zip(remedies) {
         let host = rename.host_of(step).await?;
-        signal(keeper_of(&rename.site.stage.fleet.agents[host])?, Signal::KILL)?;
+        signal(keeper_of(&rename.site.fixture.fleet.agents[host])?, Signal::KILL)?;
         rename.open_gate(step).await?;
         let what = format!("{step} has the hold {reason}");
-        rename.site.stage.fleet.wait_for(&what, PATIENCE, |status| hold(status, reason).is_some()).await?;
+        rename.site.fixture.fleet.wait_for(&what, WAIT_TIMEOUT, |status| hold(status, reason).is_some()).await?;
         rename.site.run(&format!("deployinator status; deployinator {remedy}"), 0).await?;
     }
     let steps =

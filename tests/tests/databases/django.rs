@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use demo::fleet::SERVICE_PORT;
-use tests::{Stage, answer, within};
+use tests::{TestFleet, answer, poll_until};
 
 use crate::{
     page::Page,
@@ -17,12 +17,12 @@ const PAGE: Page = Page(include_str!("../../../docs/examples/django.md"));
 async fn serves_colour(site: &Site) -> Result<bool> {
     let release = site.release().await?;
     let note = async || answer(site.ip()).await.ok().filter(|note| note.contains(&release));
-    Ok(within("the worker has written a note", note).await?.contains("colour"))
+    Ok(poll_until("the worker has written a note", note).await?.contains("colour"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
-    let mut site = Site::new(Stage::headless(1, "")?).await?;
+    let mut site = Site::new(TestFleet::headless(1, "")?).await?;
     site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
     site.start().await?;
     site.follow(PAGE, "The project", 0).await?;

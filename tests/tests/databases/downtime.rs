@@ -3,7 +3,7 @@
 use std::{fs, net::SocketAddr};
 
 use anyhow::{Context, Result};
-use tests::{Stage, within};
+use tests::{TestFleet, poll_until};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -31,7 +31,7 @@ struct Host {
 impl Host {
     /// The page's host, with a first release.
     async fn start() -> Result<Self> {
-        let mut site = Site::new(Stage::headless(1, "")?).await?;
+        let mut site = Site::new(TestFleet::headless(1, "")?).await?;
         let ip = site.ip();
         let address = SocketAddr::new(site.ip(), CADDY_PORT);
         // Another user may have no access to the virtual environment.
@@ -45,9 +45,9 @@ impl Host {
         site.write(CADDYFILE, &format!("{{\n{options}\n}}\n{server}"))?;
         let mut caddy = Command::new("caddy");
         caddy.args(["run", "--config"]).arg(site.path(CADDYFILE)).kill_on_drop(true);
-        caddy.envs(["XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, site.stage.dir())));
+        caddy.envs(["XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, site.fixture.dir())));
         let caddy = caddy.spawn().context("start Caddy: `cargo verify --only databases` installs it")?;
-        within("Caddy listens", async || TcpStream::connect(address).await.ok()).await?;
+        poll_until("Caddy listens", async || TcpStream::connect(address).await.ok()).await?;
 
         let host = Self { _caddy: caddy, address, site };
         host.build("text", CREATE_TABLE)?;
@@ -84,7 +84,7 @@ impl Host {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_services_stop_and_migrate_once_but_only_after_a_backup() -> Result<()> {
+async fn joint_migration_runs_once_after_a_backup() -> Result<()> {
     let host = Host::start().await?;
     let site = &host.site;
     let load = load(host.address);
@@ -108,13 +108,13 @@ async fn two_services_stop_and_migrate_once_but_only_after_a_backup() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_release_keeps_its_logs_apart_from_the_restored_one() -> Result<()> {
+async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
     let mut host = Host::start().await?;
     let first = host.site.release().await?;
     host.build("text", "ALTER TABLE notes ADD IF NOT EXISTS title text")?;
     host.site.write("dist/bin/serve", BROKEN)?;
     host.site.follow(PAGE, "Deploy", 3).await?;
-    let failed = host.site.stage.history_at(0).await?.remove(0).target.context("a release")?.id;
+    let failed = host.site.fixture.history_at(0).await?.remove(0).target.context("a release")?.id;
     host.site.run("deployinator status --check", 1).await?;
     host.site.follow(PAGE, "If the release fails", 0).await?;
     host.both_serve(&first).await?;
@@ -131,7 +131,7 @@ async fn a_failed_release_keeps_its_logs_apart_from_the_restored_one() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
+async fn failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     let host = Host::start().await?;
     let site = &host.site;
     let first = host.site.release().await?;
@@ -148,7 +148,7 @@ async fn a_failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     host.ran_while_stopped(&BACKUP_AND_MIGRATION).await
 }
 
-/// Runs the commands of an advice that start with one of these verbs, and returns their output.
+/// Runs the suggested commands that start with one of these verbs, and returns their output.
 async fn follow(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
     let mut output = String::new();
     for command in advice.split('`').skip(1).step_by(2) {
@@ -160,7 +160,7 @@ async fn follow(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_printed_commands_restore_the_database_after_two_failed_fixes() -> Result<()> {
+async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
     let host = Host::start().await?;
     let site = &host.site;
     let first = host.site.release().await?;

@@ -1,4 +1,5 @@
-//! Migrations, backups and contracts on a real PostgreSQL. `cargo verify --only databases` installs what these tests need, and runs them.
+//! Migrations, backups and contracts on a real PostgreSQL.
+//! `cargo verify --only databases` installs what these tests need, and runs them.
 //!
 //! The scripts and commands come from the documentation, so the tests fail if a page is wrong.
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use demo::load::Load;
-use tests::Stage;
+use tests::TestFleet;
 
 use crate::{
     page::{GUIDE, Page},
@@ -19,7 +19,7 @@ impl Site {
     /// Three hosts behind a balancer that serve generation 1. The project has generation 2 in `renamed`.
     pub(crate) async fn before_rename() -> Result<Self> {
         let service = format!("environment_files = ['/etc/app.env']\nbefore_migrate = ['{BACKUP_SCRIPT}']\n");
-        let mut site = Self::new(Stage::set_with(3, &service).await?).await?;
+        let mut site = Self::new(TestFleet::with_service_config(3, &service).await?).await?;
         site.record_steps().await?;
         site.start().await?;
         site.postgres.query("app", CREATE_TABLE).await?;
@@ -36,7 +36,7 @@ impl Site {
     }
 
     pub(crate) fn start_load(&self) -> Result<Load> {
-        Ok(load(self.stage.balancer.as_ref().context("a balancer")?.data_address()))
+        Ok(load(self.fixture.balancer.as_ref().context("a balancer")?.data_address()))
     }
 
     /// Creates the table of steps, and makes the backup record itself there.

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, geteuid};
-use tests::{signal, within};
+use tests::{signal, poll_until};
 
 /// Debian keeps the server's programs off the path, in one folder per version.
 const VERSIONS: &str = "/usr/lib/postgresql";
@@ -36,7 +36,7 @@ impl Postgres {
         // A killed server would leave its files in /dev/shm.
         server.args(["--dynamic_shared_memory_type=mmap", "--log_min_messages=panic"]);
         let postgres = Self { server: server.spawn().context("start PostgreSQL")?, dir };
-        within("PostgreSQL answers", async || postgres.query("postgres", "SELECT").await.ok()).await?;
+        poll_until("PostgreSQL answers", async || postgres.query("postgres", "SELECT").await.ok()).await?;
         postgres.query("postgres", "CREATE DATABASE app").await?;
         Ok(postgres)
     }

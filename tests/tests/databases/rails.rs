@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use tests::{OneDaemon, Stage, answer_at, within};
+use tests::{AgentCommand, TestFleet, answer_at, poll_until};
 use tokio::process::{Child, Command};
 
 use crate::{
@@ -22,14 +22,11 @@ const PROXY_PORT: u16 = 8000;
 async fn start_haproxy(site: &Site) -> Result<Child> {
     let ip = site.ip();
     let mut backend = Vec::new();
-    for agent in &site.stage.fleet.agents {
-        let said = OneDaemon::new(site.stage.agent_program(), &agent.config).checks().await?.said;
-        let snippet = said.split_once("# HAProxy").context("a snippet")?.1.lines().skip(1);
-        let new: Vec<_> = snippet
-            .take_while(|line| !line.is_empty())
-            .map(str::to_owned)
-            .filter(|line| !backend.contains(line))
-            .collect();
+    for agent in &site.fixture.fleet.agents {
+        let output = AgentCommand::new(site.fixture.agent_program(), &agent.config).check().await?.output;
+        let snippet = output.split_once("# HAProxy").context("a snippet")?.1.lines().skip(1);
+        let lines = snippet.take_while(|line| !line.is_empty()).map(str::to_owned);
+        let new: Vec<_> = lines.filter(|line| !backend.contains(line)).collect();
         backend.extend(new);
     }
     let frontend = format!(
@@ -38,24 +35,20 @@ async fn start_haproxy(site: &Site) -> Result<Child> {
     );
     fs::write(site.path("/haproxy.cfg"), format!("{frontend}{}\n", backend.join("\n")))?;
     let mut haproxy = Command::new("/usr/sbin/haproxy");
-    Ok(haproxy
-        .args(["-db", "-f"])
-        .arg(site.path("/haproxy.cfg"))
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?)
+    haproxy.args(["-db", "-f"]).arg(site.path("/haproxy.cfg"));
+    Ok(haproxy.stdin(Stdio::null()).kill_on_drop(true).spawn()?)
 }
 
 /// Waits until the proxy shows a note that `program` of the current release has written.
 async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
     let expected = format!("{program} of {}", site.release().await?);
     let shown = async || answer_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected));
-    within(&format!("a note from {expected}"), shown).await.map(drop)
+    poll_until(&format!("a note from {expected}"), shown).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -> Result<()> {
-    let mut site = Site::new(Stage::headless(2, "")?).await?;
+async fn rails_example_fails_no_request() -> Result<()> {
+    let mut site = Site::new(TestFleet::headless(2, "")?).await?;
     site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
     let mut haproxy = start_haproxy(&site).await?;
     site.start().await?;
@@ -68,14 +61,14 @@ async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -
     let address =
         |agent: &demo::fleet::Agent| -> (String, IpAddr) { (agent.host.clone(), agent.address.ip()) };
     let hosts: Vec<_> =
-        site.stage.fleet.agents.iter().map(address).map(|(host, ip)| format!("'{host}' => '{ip}'")).collect();
+        site.fixture.fleet.agents.iter().map(address).map(|(host, ip)| format!("'{host}' => '{ip}'")).collect();
     let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
     site.write("config/puma.rb", &bind)?;
     site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
     site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0).await?;
     site.follow(PAGE, "Deploy", 0).await?;
     wait_for_note(&site, "worker").await?;
-    let log = site.stage.fleet.agents[0].state.join("current/web/log/production.log");
+    let log = site.fixture.fleet.agents[0].state.join("current/web/log/production.log");
     assert!(fs::read_to_string(log)?.contains("/healthz"));
     let output = site.follow(PAGE, "Try the nightly job", 0).await?;
     assert!(output.contains(" old notes"), "{output}");
@@ -88,9 +81,9 @@ async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -
     wait_for_note(&site, "worker").await?;
     site.run("printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web", 0)
         .await?;
-    let pids = site.stage.pids().await?;
+    let pids = site.fixture.pids().await?;
     site.follow(PAGE, "Try a wrong password", 1).await?;
-    assert_eq!(site.stage.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
+    assert_eq!(site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
     none_failed(load).await?;
     Ok(haproxy.kill().await?)
 }

@@ -1,4 +1,4 @@
-//! Renames a column as docs/examples/rename-a-column.md does, and restores a backup as docs/reference/databases.md does.
+//! Runs the rename of docs/examples/rename-a-column.md, and the restore of docs/reference/databases.md.
 
 use anyhow::Result;
 
@@ -12,14 +12,14 @@ const PUSH: &str = "deployinator push ./renamed --wait";
 const ROLLBACK: &str = "deployinator rollback --wait";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result<()> {
+async fn column_is_renamed_under_load_and_restored() -> Result<()> {
     let mut site = Site::before_rename().await?;
     let first = site.release().await?;
     let load = site.start_load()?;
     site.run(PUSH, 0).await?;
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id", "text"]);
     site.run(ROLLBACK, 0).await?;
-    site.stage.all_on(&first).await?;
+    site.fixture.all_on(&first).await?;
     // The rollback has cancelled the contract.
     site.follow(GUIDE, "Contract", 5).await?;
 
@@ -38,7 +38,7 @@ async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result
     let id = refusal.split_whitespace().skip_while(|word| *word != "--backup").nth(1).unwrap_or_default();
     site.variables.extend([("backup", backup), ("id", id.to_owned())]);
     site.follow(GUIDE, "Restore a backup", 0).await?;
-    site.stage.all_on(&first).await?;
+    site.fixture.all_on(&first).await?;
     assert_eq!(site.new_steps().await?, [""; 0], "the restored database must not be migrated");
     assert_ne!(site.postgres.query("app", "SELECT count(text) FROM notes").await?, ["0"]);
 

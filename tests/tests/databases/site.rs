@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions};
-use tests::{PATIENCE, Stage, web};
+use tests::{WAIT_TIMEOUT, TestFleet, web};
 use tokio::{process::Command, time::timeout};
 
 use crate::{
@@ -24,18 +24,18 @@ pub(crate) const BACKUP_SCRIPT: &str = "/usr/local/bin/backup-db";
 pub(crate) const BACKUPS: &str = "/var/backups/db";
 
 pub(crate) struct Site {
-    /// Declared first, so that it shuts down before the stage kills all processes.
+    /// Declared first, so that it shuts down before the fixture kills all processes.
     pub(crate) postgres: Postgres,
-    pub(crate) stage: Stage,
+    pub(crate) fixture: TestFleet,
     /// Shell variables that a page tells its reader to set.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 impl Site {
     /// Starts the database and installs the guide's backup script. The agents are not started.
-    pub(crate) async fn new(stage: Stage) -> Result<Self> {
-        let postgres = Postgres::start(stage.dir().join("postgres")).await?;
-        let site = Self { postgres, stage, variables: Vec::new() };
+    pub(crate) async fn new(fixture: TestFleet) -> Result<Self> {
+        let postgres = Postgres::start(fixture.dir().join("postgres")).await?;
+        let site = Self { postgres, fixture, variables: Vec::new() };
         for folder in [BACKUPS, ""] {
             fs::create_dir_all(site.path(folder))?;
         }
@@ -47,12 +47,12 @@ impl Site {
     }
 
     pub(crate) fn ip(&self) -> IpAddr {
-        self.stage.fleet.agents[0].address.ip()
+        self.fixture.fleet.agents[0].address.ip()
     }
 
-    /// Maps an absolute path into the stage, and a relative one into the project.
+    /// Maps an absolute path into the fixture, and a relative one into the project.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
-        let dir = self.stage.dir();
+        let dir = self.fixture.dir();
         path.strip_prefix('/').map_or_else(|| dir.join("project").join(path), |path| dir.join(path))
     }
 
@@ -72,11 +72,11 @@ impl Site {
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
     }
 
-    /// Replaces the stage's service with those of a page. `user` replaces each of its `user` lines.
+    /// Replaces the fixture's service with those of a page. `user` replaces each of its `user` lines.
     pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
         let services = page.file("/etc/deployinator/services.toml")?;
         let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
-        for agent in &self.stage.fleet.agents {
+        for agent in &self.fixture.fleet.agents {
             let mut config = fs::read_to_string(&agent.config)?;
             let (start, end) =
                 config.find("[service.web]").zip(config.find("[timers]")).context("a service")?;
@@ -88,13 +88,13 @@ impl Site {
 
     /// Starts the agents, whose configuration may contain the paths of the pages.
     pub(crate) async fn start(&mut self) -> Result<()> {
-        for agent in &self.stage.fleet.agents {
+        for agent in &self.fixture.fleet.agents {
             fs::write(&agent.config, self.localise(&fs::read_to_string(&agent.config)?))?;
         }
-        self.stage.fleet.start_all()?;
-        self.stage.fleet.formed().await?;
-        tests::says(&self.stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-        for status in self.stage.fleet.status().await?.services {
+        self.fixture.fleet.start_all()?;
+        self.fixture.fleet.formed().await?;
+        tests::wait_for_output(&self.fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        for status in self.fixture.fleet.status().await?.services {
             self.run(&format!("echo 'soak = \"300ms\"' | deployinator policy set - {}", status.service), 0)
                 .await?;
         }
@@ -115,7 +115,7 @@ impl Site {
 
     /// Runs a script in the project, and returns its output. It must exit with `code`.
     pub(crate) async fn run(&self, script: &str, code: i32) -> Result<String> {
-        let cli = self.stage.fleet.cli();
+        let cli = self.fixture.fleet.cli();
         let venv = venv()?;
         let started = Instant::now();
         let programs = Path::new(cli.get_program()).parent().context("the programs' folder")?;
@@ -123,11 +123,11 @@ impl Site {
         shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(self.path(""));
         shell.env_clear().envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
         shell.env("PATH", format!("{}:{}/bin:/usr/bin:/bin", programs.display(), venv.display()));
-        shell.env("HOME", self.stage.dir()).envs(self.postgres.environment()).envs(self.variables.clone());
+        shell.env("HOME", self.fixture.dir()).envs(self.postgres.environment()).envs(self.variables.clone());
         shell.env("PIP_NO_INDEX", "1").env("PIP_FIND_LINKS", venv.join("wheels"));
         let output = self.path("/output");
         shell.stdin(Stdio::null()).stdout(fs::File::create(&output)?).kill_on_drop(true);
-        let status = timeout(PATIENCE * 4, shell.status()).await;
+        let status = timeout(WAIT_TIMEOUT * 4, shell.status()).await;
         let text = fs::read_to_string(output)?;
         eprintln!("$ {} # {:.1?}\n{text}", script.trim(), started.elapsed());
         let status = status.with_context(|| format!("waited until `{script}` ended"))??;
@@ -137,7 +137,7 @@ impl Site {
 
     /// The last completed release of `web`.
     pub(crate) async fn release(&self) -> Result<String> {
-        let status = self.stage.fleet.status().await?;
+        let status = self.fixture.fleet.status().await?;
         Ok(web(&status).and_then(|web| web.completed.clone()).context("a completed release")?.id)
     }
 
@@ -162,7 +162,7 @@ pub(crate) fn load(target: SocketAddr) -> Load {
         long_workers: 0,
         upload_workers: 0,
         think: Duration::from_millis(100),
-        patience: PATIENCE,
+        timeout: WAIT_TIMEOUT,
         keep: Some(Duration::ZERO),
         ..LoadOptions::new(target)
     })
@@ -171,7 +171,7 @@ pub(crate) fn load(target: SocketAddr) -> Load {
 /// Stops the load after some more requests, and returns how many were sent. All must have succeeded.
 pub(crate) async fn none_failed(load: Load) -> Result<u64> {
     let goal = load.snapshot().requests + 12;
-    tests::within("more requests have ended", async || (goal <= load.snapshot().requests).then_some(()))
+    tests::poll_until("more requests have ended", async || (load.snapshot().requests >= goal).then_some(()))
         .await?;
     let totals = load.stop().await;
     eprintln!("{totals:?}");

@@ -7,7 +7,7 @@ use demo::fleet::SERVICE_PORT;
 use ociimage::fake::Layer;
 use rustix::process::Signal;
 use serde_json::json;
-use tests::{OneDaemon, Stage, done, ends_with, http, says, within};
+use tests::{AgentCommand, TestFleet, run_ok, expect_exit, http, wait_for_output, poll_until};
 use tokio::time::sleep;
 
 use crate::fixture::{image, inside, save, start};
@@ -24,7 +24,7 @@ enum Kind {
 }
 
 /// Builds a release whose page is the path of its script, and returns the command that pushes it.
-fn push(stage: &Stage, kind: Kind, name: &str, keys: &str) -> Result<String> {
+fn push(fixture: &TestFleet, kind: Kind, name: &str, keys: &str) -> Result<String> {
     let container = if kind == Kind::Container { "container = {}" } else { "" };
     let files = [
         ("deployinator.toml".to_owned(), format!("{WEB}{keys}\n{container}")),
@@ -33,7 +33,7 @@ fn push(stage: &Stage, kind: Kind, name: &str, keys: &str) -> Result<String> {
         ("public/assets/own.txt".to_owned(), name.to_owned()),
     ];
     if kind == Kind::Folder {
-        let root = stage.dir().join(name);
+        let root = fixture.dir().join(name);
         fs::create_dir_all(root.join("public/assets/js"))?;
         files.iter().try_for_each(|(path, text)| fs::write(root.join(path), text))?;
         return Ok(format!("push {} --wait", root.display()));
@@ -44,17 +44,17 @@ fn push(stage: &Stage, kind: Kind, name: &str, keys: &str) -> Result<String> {
     }
     let mut image = image(name, "", &json!({}));
     image.layers.push(layer.finish());
-    Ok(format!("push {} --wait", save(stage, &image)?))
+    Ok(format!("push {} --wait", save(fixture, &image)?))
 }
 
-async fn get(stage: &Stage, host: usize, path: &str) -> Result<(u16, String)> {
-    http(SocketAddr::new(stage.fleet.agents[host].address.ip(), SERVICE_PORT), &format!("GET {path}")).await
+async fn get(fixture: &TestFleet, host: usize, path: &str) -> Result<(u16, String)> {
+    http(SocketAddr::new(fixture.fleet.agents[host].address.ip(), SERVICE_PORT), &format!("GET {path}")).await
 }
 
 /// Runs a command. Meanwhile, it loads each host's page, and asks each host for the script of every page seen so far.
-async fn browse_during(stage: &Stage, command: &str) -> Result<()> {
+async fn browse_during(fixture: &TestFleet, command: &str) -> Result<()> {
     let is_done = Cell::new(false);
-    let run = async { done(stage, &[0], command).await.map(|_| is_done.set(true)) };
+    let run = async { run_ok(fixture, &[0], command).await.map(|_| is_done.set(true)) };
     let browse = async {
         let mut scripts = BTreeSet::new();
         let mut saw_both = false;
@@ -63,11 +63,11 @@ async fn browse_during(stage: &Stage, command: &str) -> Result<()> {
             for host in 0..2 {
                 // No balancer hides a host that restarts.
                 pages.extend(
-                    get(stage, host, "/").await.ok().map(|(_, page)| page).filter(|page| !page.is_empty()),
+                    get(fixture, host, "/").await.ok().map(|(_, page)| page).filter(|page| !page.is_empty()),
                 );
                 scripts.extend(pages.clone());
                 for script in &scripts {
-                    if let Ok((status, _)) = get(stage, host, script).await {
+                    if let Ok((status, _)) = get(fixture, host, script).await {
                         ensure!(status == 200, "{command}: host {host} answered {status} for {script}");
                     }
                 }
@@ -82,15 +82,15 @@ async fn browse_during(stage: &Stage, command: &str) -> Result<()> {
 }
 
 async fn update_and_roll_back(kind: Kind) -> Result<()> {
-    let stage = start(Stage::headless(2, "")?, "").await?;
-    done(&stage, &[0], &push(&stage, kind, "one", ASSETS)?).await?;
-    browse_during(&stage, &push(&stage, kind, "two", ASSETS)?).await?;
-    assert_eq!(get(&stage, 0, "/assets/own.txt").await?.1, "two");
-    browse_during(&stage, "rollback --wait").await?;
-    assert_eq!(get(&stage, 0, "/assets/own.txt").await?.1, "one");
-    assert_eq!(get(&stage, 0, "/assets/js/two.js").await?.1, "two");
+    let fixture = start(TestFleet::headless(2, "")?, "").await?;
+    run_ok(&fixture, &[0], &push(&fixture, kind, "one", ASSETS)?).await?;
+    browse_during(&fixture, &push(&fixture, kind, "two", ASSETS)?).await?;
+    assert_eq!(get(&fixture, 0, "/assets/own.txt").await?.1, "two");
+    browse_during(&fixture, "rollback --wait").await?;
+    assert_eq!(get(&fixture, 0, "/assets/own.txt").await?.1, "one");
+    assert_eq!(get(&fixture, 0, "/assets/js/two.js").await?.1, "two");
     if kind != Kind::Folder {
-        assert!(inside(&stage, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only"));
+        assert!(inside(&fixture, "touch public/assets/js/new 2>&1 || true").await?.contains("Read-only"));
     }
     Ok(())
 }
@@ -112,41 +112,41 @@ async fn container_misses_no_script() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_host_offers_the_previous_assets() -> Result<()> {
-    let mut stage = start(Stage::headless(1, "")?, "").await?;
+    let mut fixture = start(TestFleet::headless(1, "")?, "").await?;
     for name in ["one", "two"] {
-        done(&stage, &[0], &push(&stage, Kind::Container, name, ASSETS)?).await?;
+        run_ok(&fixture, &[0], &push(&fixture, Kind::Container, name, ASSETS)?).await?;
     }
-    let new = stage.fleet.add()?;
-    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[new].config);
+    let new = fixture.fleet.add()?;
+    let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[new].config);
     daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
     daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", "")?;
-    stage.fleet.start(new)?;
+    fixture.fleet.start(new)?;
     let script =
-        async || get(&stage, new, "/assets/js/one.js").await.ok().filter(|(status, _)| *status == 200);
-    within("the new host offers the old script", script).await.map(drop)
+        async || get(&fixture, new, "/assets/js/one.js").await.ok().filter(|(status, _)| *status == 200);
+    poll_until("the new host offers the old script", script).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn assets_from_before_the_key_stay_until_remove() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?, "").await?;
-    done(&stage, &[0], &push(&stage, Kind::Folder, "one", "")?).await?;
-    done(&stage, &[0], &push(&stage, Kind::Image, "two", ASSETS)?).await?;
-    assert_eq!(get(&stage, 0, "/assets/js/one.js").await?.1, "one");
-    let saved = stage.fleet.agents[0].state.join("mirrors/web/.deployinator-assets");
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    run_ok(&fixture, &[0], &push(&fixture, Kind::Folder, "one", "")?).await?;
+    run_ok(&fixture, &[0], &push(&fixture, Kind::Image, "two", ASSETS)?).await?;
+    assert_eq!(get(&fixture, 0, "/assets/js/one.js").await?.1, "one");
+    let saved = fixture.fleet.agents[0].state.join("mirrors/web/.deployinator-assets");
     assert!(saved.exists());
-    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     daemon.replace("[service.web]", "[service.other]")?;
-    stage.fleet.signal(0, Signal::HUP)?;
-    says(&stage, "status", "no longer needed").await?;
-    done(&stage, &[0], "remove web --yes").await?;
-    within("the assets are deleted", async || (!saved.exists()).then_some(())).await
+    fixture.fleet.signal(0, Signal::HUP)?;
+    wait_for_output(&fixture, "status", "no longer needed").await?;
+    run_ok(&fixture, &[0], "remove web --yes").await?;
+    poll_until("the assets are deleted", async || (!saved.exists()).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unusable_folder_is_refused() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?, "").await?;
-    push(&stage, Kind::Folder, "bad", "")?;
-    symlink("public", stage.dir().join("bad/link"))?;
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    push(&fixture, Kind::Folder, "bad", "")?;
+    symlink("public", fixture.dir().join("bad/link"))?;
     for (kind, keys, refusal) in [
         (Kind::Folder, "assets = 'dist'", "has no folder dist"),
         (Kind::Folder, "assets = 'link/assets'", "link is a link"),
@@ -155,7 +155,7 @@ async fn unusable_folder_is_refused() -> Result<()> {
         (Kind::Image, "assets = '/tmp'", "is a system folder"),
         (Kind::Image, "assets = 'public/assets'\npersistent = ['/app/public']", "overlaps /app/public"),
     ] {
-        ends_with(&stage, &[], 0, &push(&stage, kind, "bad", keys)?, (5, refusal)).await?;
+        expect_exit(&fixture, &[], 0, &push(&fixture, kind, "bad", keys)?, (5, refusal)).await?;
     }
     Ok(())
 }

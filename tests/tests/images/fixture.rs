@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use demo::{fleet::SERVICE_PORT, programs::Programs};
 use ociimage::fake::{Image, Layer};
 use serde_json::{Value, json};
-use tests::{OneDaemon, PATIENCE, Stage, done, says};
+use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, wait_for_output};
 use tokio::time::timeout;
 
 /// The start of a manifest whose `web` runs the image's command.
@@ -62,63 +62,61 @@ pub(crate) fn image(name: &str, manifest: &str, config: &Value) -> Image {
 }
 
 /// Writes the image as `docker save` does, and returns the file's path.
-pub(crate) fn save(stage: &Stage, image: &Image) -> Result<String> {
+pub(crate) fn save(fixture: &TestFleet, image: &Image) -> Result<String> {
     let bytes = image.saved();
-    let path = stage.dir().join(format!("image-{}.tar", ociimage::fake::sha256(&bytes)));
+    let path = fixture.dir().join(format!("image-{}.tar", ociimage::fake::sha256(&bytes)));
     fs::write(&path, bytes)?;
     Ok(path.display().to_string())
 }
 
 /// Pushes a new [`image`], and waits for its rollout.
-pub(crate) async fn deploy(stage: &Stage, name: &str, manifest: &str, config: &Value) -> Result<String> {
-    done(stage, &[0], &format!("push {} --wait", save(stage, &image(name, manifest, config))?)).await
+pub(crate) async fn deploy(fixture: &TestFleet, name: &str, manifest: &str, config: &Value) -> Result<String> {
+    run_ok(fixture, &[0], &format!("push {} --wait", save(fixture, &image(name, manifest, config))?)).await
 }
 
 /// Replaces the port and probe of `web` on every host with `keys`.
-pub(crate) fn configure(stage: &Stage, keys: &str) -> Result<()> {
-    stage.fleet.agents.iter().try_for_each(|agent| {
-        let daemon = OneDaemon::new(stage.agent_program(), &agent.config);
+pub(crate) fn configure(fixture: &TestFleet, keys: &str) -> Result<()> {
+    fixture.fleet.agents.iter().try_for_each(|agent| {
+        let daemon = AgentCommand::new(fixture.agent_program(), &agent.config);
         daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
         daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", keys)
     })
 }
 
-pub(crate) async fn start(mut stage: Stage, keys: &str) -> Result<Stage> {
-    configure(&stage, keys)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    stage.set_policy("deadlines.healthy = '8s'").await?;
-    Ok(stage)
+pub(crate) async fn start(mut fixture: TestFleet, keys: &str) -> Result<TestFleet> {
+    configure(&fixture, keys)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    fixture.set_policy("deadlines.healthy = '8s'").await?;
+    Ok(fixture)
 }
 
 /// The command `run`, with a shell script.
-pub(crate) fn shell(stage: &Stage, service: &str, script: &str) -> tokio::process::Command {
-    let mut command = tokio::process::Command::from(stage.fleet.cli());
-    command
-        .args(["run", "--service", service, "--", "sh", "-c", script])
-        .stdin(Stdio::null())
-        .kill_on_drop(true);
+pub(crate) fn shell(fixture: &TestFleet, service: &str, script: &str) -> tokio::process::Command {
+    let mut command = tokio::process::Command::from(fixture.fleet.cli());
+    command.args(["run", "--service", service, "--", "sh", "-c", script]);
+    command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }
 
 /// Runs a script in the image of `web`, and returns its output.
-pub(crate) async fn inside(stage: &Stage, script: &str) -> Result<String> {
-    let output = timeout(PATIENCE, shell(stage, "web", script).output()).await??;
+pub(crate) async fn inside(fixture: &TestFleet, script: &str) -> Result<String> {
+    let output = timeout(WAIT_TIMEOUT, shell(fixture, "web", script).output()).await??;
     ensure!(output.status.success(), "{script}: {output:?}");
     Ok(String::from_utf8(output.stdout)?)
 }
 
 /// The pids of the first host's init process and of its program.
-pub(crate) async fn pids(stage: &mut Stage) -> Result<(u32, u32)> {
-    let init = *stage.pids().await?.values().next().context("a process")?;
+pub(crate) async fn pids(fixture: &mut TestFleet) -> Result<(u32, u32)> {
+    let init = *fixture.pids().await?.values().next().context("a process")?;
     let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
     Ok((init, children.split_whitespace().next_back().context("a program")?.parse()?))
 }
 
 /// A folder to which every account can write.
-pub(crate) fn open_folder(stage: &Stage, name: &str) -> Result<PathBuf> {
-    let path = stage.dir().join(name);
+pub(crate) fn open_folder(fixture: &TestFleet, name: &str) -> Result<PathBuf> {
+    let path = fixture.dir().join(name);
     fs::create_dir(&path)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
     Ok(path)
@@ -130,7 +128,7 @@ pub(crate) fn script(path: &Path, text: &str) -> Result<()> {
 }
 
 /// The id of the release that `web` has completed.
-pub(crate) async fn completed(stage: &Stage) -> Result<String> {
-    let status = stage.fleet.status().await?;
+pub(crate) async fn completed(fixture: &TestFleet) -> Result<String> {
+    let status = fixture.fleet.status().await?;
     Ok(tests::web(&status).and_then(|web| web.completed.clone()).context("a release")?.id)
 }

@@ -6,15 +6,15 @@ use anyhow::{Context, Result};
 use ociimage::fake::Layer;
 use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
-use tests::{Stage, done, ends_with, keeper_of, says, signal, within};
+use tests::{TestFleet, run_ok, expect_exit, keeper_of, wait_for_output, signal, poll_until};
 
 use crate::fixture::{HEADLESS, deploy, image, inside, pids, save, sh, shell, start};
 
 const CONTAINER: &str = "version = 1\n[service.web]\ncontainer = {}\n";
 const IDLE: &str = "while :; do sleep 0.1; done";
 
-async fn host() -> Result<Stage> {
-    start(Stage::headless(1, "")?, "").await
+async fn host() -> Result<TestFleet> {
+    start(TestFleet::headless(1, "")?, "").await
 }
 
 fn as_root(script: &str) -> Value {
@@ -28,78 +28,78 @@ fn send(pid: u32, what: Signal) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_start_gets_a_fresh_root() -> Result<()> {
-    let mut stage = host().await?;
-    stage.set_policy("stop_grace = '200ms'").await?;
+    let mut fixture = host().await?;
+    fixture.set_policy("stop_grace = '200ms'").await?;
     let change = "test $$ = 1 && grep -qx one name && mkdir /new /tmp/new && echo changed > name";
     let command = format!("['sh', '-c', '{change}']");
     let manifest =
         format!("migrate = {command}\n{CONTAINER}probe = {{ kind = 'command', command = {command} }}");
-    deploy(&stage, "one", &manifest, &as_root(&format!("{change} && touch /secret && exec sleep 1000")))
+    deploy(&fixture, "one", &manifest, &as_root(&format!("{change} && touch /secret && exec sleep 1000")))
         .await?;
-    inside(&stage, change).await?;
+    inside(&fixture, change).await?;
 
-    let roots = stage.fleet.agents[0].state.join("images/web/roots");
+    let roots = fixture.fleet.agents[0].state.join("images/web/roots");
     let replaced = async |old: &str| {
         let list = format!("ls {}/*/upper/secret", roots.display());
-        within("only a new root is left", async || {
+        poll_until("only a new root is left", async || {
             sh(&list).ok().filter(|now| now != old && now.lines().count() == 1)
         })
         .await
     };
     let first = replaced("").await?;
-    send(pids(&mut stage).await?.0, Signal::KILL)?;
+    send(pids(&mut fixture).await?.0, Signal::KILL)?;
     let second = replaced(&first).await?;
-    stage.reboot(0)?;
+    fixture.reboot(0)?;
     replaced(&second).await?;
-    within("the service is healthy", async || done(&stage, &[0], "status --check").await.ok()).await?;
+    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok()).await?;
     // As process 1, `sleep` ignores the stop signal, so init is killed.
-    done(&stage, &[0], "stop web --reason test --yes --wait").await?;
-    within("no root is left", async || (fs::read_dir(&roots).ok()?.count() == 0).then_some(())).await
+    run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
+    poll_until("no root is left", async || (fs::read_dir(&roots).ok()?.count() == 0).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn key_gives_dockers_permissions() -> Result<()> {
-    let stage = host().await?;
+    let fixture = host().await?;
     let script =
         "for it in 'chroot / true' 'unshare -U true' 'touch /etc/hosts'; do $it && echo yes || echo no; done";
-    deploy(&stage, "one", HEADLESS, &as_root(IDLE)).await?;
-    assert_eq!(inside(&stage, script).await?, "no\nyes\nno\n");
-    deploy(&stage, "two", CONTAINER, &as_root(IDLE)).await?;
-    assert_eq!(inside(&stage, script).await?, "yes\nno\nyes\n");
-    assert_eq!(shell(&stage, "web", "exit 7").output().await?.status.code(), Some(7));
-    ends_with(&stage, &[], 0, "run -- missing", (5, "not found in $PATH")).await.map(drop)
+    deploy(&fixture, "one", HEADLESS, &as_root(IDLE)).await?;
+    assert_eq!(inside(&fixture, script).await?, "no\nyes\nno\n");
+    deploy(&fixture, "two", CONTAINER, &as_root(IDLE)).await?;
+    assert_eq!(inside(&fixture, script).await?, "yes\nno\nyes\n");
+    assert_eq!(shell(&fixture, "web", "exit 7").output().await?.status.code(), Some(7));
+    expect_exit(&fixture, &[], 0, "run -- missing", (5, "not found in $PATH")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn process_1_stops_in_both_kill_modes() -> Result<()> {
-    let stage = host().await?;
-    stage.set_policy("stop_grace = '10m'").await?;
+    let fixture = host().await?;
+    fixture.set_policy("stop_grace = '10m'").await?;
     // Only in the second mode does the child get the signal, so that `wait` returns.
     for (mode, handler) in [("mixed", "kill $!"), ("control-group", "wait")] {
         let script = format!(
             "trap '{handler} && echo {mode} stops > /proc/1/fd/1; exit' USR1; sh -c 'echo {mode} runs; exec sleep 1000' & {IDLE}"
         );
         let manifest = format!("{CONTAINER}kill_mode = '{mode}'\nstop_signal = 'SIGUSR1'");
-        deploy(&stage, mode, &manifest, &as_root(&script)).await?;
-        says(&stage, "logs", &format!("{mode} runs")).await?;
-        done(&stage, &[0], "restart --wait").await?;
-        says(&stage, "logs --since 1h", &format!("{mode} stops")).await?;
+        deploy(&fixture, mode, &manifest, &as_root(&script)).await?;
+        wait_for_output(&fixture, "logs", &format!("{mode} runs")).await?;
+        run_ok(&fixture, &[0], "restart --wait").await?;
+        wait_for_output(&fixture, "logs --since 1h", &format!("{mode} stops")).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_folder_keeps_files_and_links() -> Result<()> {
-    let stage = host().await?;
+    let fixture = host().await?;
     for manifest in [HEADLESS, CONTAINER] {
         let mut image = image("one", manifest, &json!({ "Cmd": ["sleep", "1000"] }));
         let layer =
             Layer::default().link("run/name", "/app/name").owner(1000).file("run/app.pid", 0o640, "old\n");
         image.layers.push(layer.finish());
-        done(&stage, &[0], &format!("push {} --wait", save(&stage, &image)?)).await?;
+        run_ok(&fixture, &[0], &format!("push {} --wait", save(&fixture, &image)?)).await?;
         let script = "cd /run; echo new >> app.pid; stat -c '%u %a' app.pid; cat app.pid name";
         for _ in 0..2 {
-            assert_eq!(inside(&stage, script).await?, "1000 640\nold\nnew\none");
+            assert_eq!(inside(&fixture, script).await?, "1000 640\nold\nnew\none");
         }
     }
     Ok(())
@@ -107,18 +107,18 @@ async fn run_folder_keeps_files_and_links() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reopened_output_is_logged_without_a_keeper() -> Result<()> {
-    let mut stage = host().await?;
+    let mut fixture = host().await?;
     let script = format!("trap 'su app -c \"echo second > /dev/stderr\"' USR1; echo first; {IDLE}");
-    deploy(&stage, "one", HEADLESS, &as_root(&script)).await?;
-    says(&stage, "logs", "first").await?;
-    let (_, program) = pids(&mut stage).await?;
-    let keeper = keeper_of(&stage.fleet.agents[0])?;
-    stage.fleet.kill(0)?;
+    deploy(&fixture, "one", HEADLESS, &as_root(&script)).await?;
+    wait_for_output(&fixture, "logs", "first").await?;
+    let (_, program) = pids(&mut fixture).await?;
+    let keeper = keeper_of(&fixture.fleet.agents[0])?;
+    fixture.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
     send(program, Signal::USR1)?;
-    let read = format!("find {} -name 'serve-*.log' -exec cat {{}} +", stage.fleet.agents[0].state.display());
+    let read = format!("find {} -name 'serve-*.log' -exec cat {{}} +", fixture.fleet.agents[0].state.display());
     let log =
-        within("the line is logged", async || sh(&read).ok().filter(|log| log.contains("second"))).await?;
+        poll_until("the line is logged", async || sh(&read).ok().filter(|log| log.contains("second"))).await?;
     assert_eq!(log, "first\nsecond\n");
     Ok(())
 }

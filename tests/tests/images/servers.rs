@@ -8,7 +8,7 @@ use anyhow::Result;
 use demo::fleet::SERVICE_PORT;
 use ociimage::fake::Layer;
 use serde_json::{Value, json};
-use tests::{Stage, done, ends_with, says, within};
+use tests::{TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
 
 use crate::fixture::{image, save, sh, start};
 
@@ -29,16 +29,16 @@ fn programs(patterns: &str) -> Result<Layer> {
 }
 
 struct Server {
-    stage: Stage,
+    fixture: TestFleet,
     /// Each test has a loopback address of its own, which the image gets as `ADDRESS`.
     address: String,
 }
 
 impl Server {
     async fn new() -> Result<Self> {
-        let stage = start(Stage::headless(1, "")?, "probe = { kind = 'tcp' }").await?;
-        stage.set_policy("deadlines.healthy = '60s'").await?;
-        Ok(Self { address: stage.fleet.agents[0].address.ip().to_string(), stage })
+        let fixture = start(TestFleet::headless(1, "")?, "probe = { kind = 'tcp' }").await?;
+        fixture.set_policy("deadlines.healthy = '60s'").await?;
+        Ok(Self { address: fixture.fleet.agents[0].address.ip().to_string(), fixture })
     }
 
     /// The arguments that push an image whose entry point is `script`.
@@ -51,11 +51,11 @@ impl Server {
         config["Env"] = json!(["PATH=/usr/sbin:/usr/bin:/bin", format!("ADDRESS={}", self.address)]);
         let mut image = image("server", &manifest, &config);
         image.layers.push(layer.file("entrypoint", 0o755, format!("#!/bin/sh -e\n{script}\n")).finish());
-        Ok(format!("push {} --wait", save(&self.stage, &image)?))
+        Ok(format!("push {} --wait", save(&self.fixture, &image)?))
     }
 
     async fn run(&self, command: &str) -> Result<String> {
-        done(&self.stage, &[0], command).await
+        run_ok(&self.fixture, &[0], command).await
     }
 
     fn get(&self, path: &str) -> Result<String> {
@@ -112,9 +112,9 @@ async fn nginx_serves_logs_and_stops_gracefully() -> Result<()> {
     let server = Server::new().await?;
     server.run(&server.nginx("$PORT")?).await?;
     assert_eq!(server.get("/name")?, "server");
-    assert!(says(&server.stage, "logs web", "GET /name").await?.contains("configuring"));
+    assert!(wait_for_output(&server.fixture, "logs web", "GET /name").await?.contains("configuring"));
     server.run("restart --wait").await?;
-    says(&server.stage, "logs web --grep SIGQUIT", "shutting down").await.map(drop)
+    wait_for_output(&server.fixture, "logs web --grep SIGQUIT", "shutting down").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,14 +124,14 @@ async fn apache_runs_php_and_keeps_uploads() -> Result<()> {
     let before = server.get("/index.php")?;
     server.run("restart --wait").await?;
     assert_eq!([before, server.get("/index.php")?], ["x", "xx"]);
-    says(&server.stage, "logs web", "GET /index.php").await.map(drop)
+    wait_for_output(&server.fixture, "logs web", "GET /index.php").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failure_on_port_80_says_to_listen_on_port() -> Result<()> {
     let server = Server::new().await?;
     for push in [server.nginx("80")?, server.apache("80")?] {
-        let output = ends_with(&server.stage, &[], 0, &push, (1, "next:")).await?;
+        let output = expect_exit(&server.fixture, &[], 0, &push, (1, "next:")).await?;
         let advice = output.rsplit("next:").next().unwrap_or_default();
         assert!(advice.contains("port 80") && advice.contains("PORT"), "{output}");
     }
@@ -181,10 +181,10 @@ async fn postgresql_creates_its_database_once() -> Result<()> {
     let client = format!("psql -At postgresql://app@{}:{SERVICE_PORT}/postgres -c", server.address);
     // It refuses queries for a moment after it has opened its port.
     let is_ready = async || sh(&format!("{client} 'SELECT 1'")).ok();
-    within("it takes queries", is_ready).await?;
+    poll_until("PostgreSQL accepts queries", is_ready).await?;
     sh(&format!("{client} 'CREATE TABLE orders AS SELECT 7'"))?;
     server.run("restart --wait").await?;
-    within("it takes queries again", is_ready).await?;
+    poll_until("PostgreSQL accepts queries again", is_ready).await?;
     assert_eq!(sh(&format!("{client} 'TABLE orders'"))?, "7\n");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use anyhow::Result;
 use ociimage::fake::{EntryType, Layer};
 use serde_json::json;
-use tests::{OneDaemon, Stage, done, within};
+use tests::{AgentCommand, TestFleet, run_ok, poll_until};
 
 use crate::fixture::{HEADLESS, completed, deploy, image, inside, sh, start};
 
@@ -49,16 +49,16 @@ fn describe(root: &str, first_id: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_unpacked_tree_is_that_of_umoci() -> Result<()> {
-    let stage = start(Stage::headless(1, "")?, "").await?;
-    let dir = stage.dir().display().to_string();
-    let state = stage.fleet.agents[0].state.display().to_string();
+async fn unpacked_tree_matches_umoci() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?, "").await?;
+    let dir = fixture.dir().display().to_string();
+    let state = fixture.fleet.agents[0].state.display().to_string();
     let mut image = image("one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] }));
     image.layers.extend(unusual_layers(&dir));
-    image.write_layout(&stage.dir().join("layout"));
-    done(&stage, &[0], &format!("push {dir}/layout --wait")).await?;
+    image.write_layout(&fixture.dir().join("layout"));
+    run_ok(&fixture, &[0], &format!("push {dir}/layout --wait")).await?;
     sh(&format!("umoci unpack --image {dir}/layout:latest {dir}/bundle"))?;
-    let root = format!("{state}/images/web/releases/{}", completed(&stage).await?);
+    let root = format!("{state}/images/web/releases/{}", completed(&fixture).await?);
     let ours = describe(&root, sh(&format!("cat {state}/images/web/first-id"))?.trim())?;
     let theirs = describe(&format!("{dir}/bundle/rootfs"), "0")?;
     let only_in = |one: &str, other: &str| {
@@ -73,25 +73,25 @@ async fn the_unpacked_tree_is_that_of_umoci() -> Result<()> {
     assert!(
         ours.contains("1000 1000 f 6755")
             && ours.contains("./climbed")
-            && !stage.dir().join("escaped").exists()
+            && !fixture.dir().join("escaped").exists()
     );
     let inodes =
-        inside(&stage, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l").await?;
+        inside(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l").await?;
     assert_eq!(inodes, "1\n");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
-    let stage = Stage::headless(1, "")?;
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+    let fixture = TestFleet::headless(1, "")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("kind = \"directory\"", "kind = \"directory\"\nkeep_releases = 2")?;
-    let stage = start(stage, "").await?;
-    let state = stage.fleet.agents[0].state.clone();
+    let fixture = start(fixture, "").await?;
+    let state = fixture.fleet.agents[0].state.clone();
     let config = json!({ "Cmd": ["sleep", "1000"] });
     let mut inodes = Vec::new();
     for name in ["one", "two", "three", "four", "five"] {
-        deploy(&stage, name, HEADLESS, &config).await?;
+        deploy(&fixture, name, HEADLESS, &config).await?;
         inodes.push(state.join("current/web/bin/demo-service").metadata()?.ino());
     }
     inodes.dedup();
@@ -99,12 +99,12 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     let count = |folder: &str| fs::read_dir(state.join(folder)).map_or(0, Iterator::count);
     let counts = || ["images/web/releases", "images/web/layers"].map(count);
     // The last collection also kept the release that was then the rollback's target.
-    within("three releases and four layers remain", async || (counts() == [3, 4]).then_some(())).await?;
+    poll_until("three releases and four layers remain", async || (counts() == [3, 4]).then_some(())).await?;
 
     // An unpacked release that is lost is unpacked again.
-    done(&stage, &[0], "stop web --reason test --yes --wait").await?;
+    run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
     fs::remove_dir_all(state.join("images/web/releases"))?;
-    done(&stage, &[0], "start web --wait").await?;
-    assert_eq!(inside(&stage, "cat name").await?, "five");
+    run_ok(&fixture, &[0], "start web --wait").await?;
+    assert_eq!(inside(&fixture, "cat name").await?, "five");
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
-use tests::{PATIENCE, within};
+use tests::{WAIT_TIMEOUT, poll_until};
 use tokio::process::{Child, Command};
 
 pub(crate) const TAB: &str = "\u{e004}";
@@ -40,7 +40,7 @@ impl Browser {
         command.stdout(fs::File::create(&log)?).stderr(Stdio::null());
         let driver = command.spawn().context("run chromedriver: install chromium and chromium-driver")?;
         let mut browser = Self { driver, session: String::new(), home };
-        browser.session = within("chromedriver listens", async || {
+        browser.session = poll_until("chromedriver listens", async || {
             let log = fs::read_to_string(&log).ok()?;
             let (port, _) = log.split_once("successfully on port ")?.1.split_once('.')?;
             Some(format!("http://127.0.0.1:{port}/session"))
@@ -57,7 +57,7 @@ impl Browser {
     async fn call(&self, path: &str, body: Value) -> Result<Value> {
         let request = httpclient::Request::new(httpclient::Method::POST, &format!("{}{path}", self.session))
             .body(body.to_string());
-        let limits = httpclient::Limits { total: Some(PATIENCE * 2), ..Default::default() };
+        let limits = httpclient::Limits { total: Some(WAIT_TIMEOUT * 2), ..Default::default() };
         let mut response = httpclient::Client::new().direct().send(request, limits).await?;
         let mut answer: Value = serde_json::from_slice(&response.bytes().await?)?;
         ensure!(response.status().is_success(), "{path} {body}: {}", answer["value"]["message"]);
@@ -81,7 +81,7 @@ impl Browser {
     }
 
     pub(crate) async fn until(&self, condition: &str) -> Result<()> {
-        let met = within(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
+        let met = poll_until(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
         let text = self.eval("document.body.innerText").await?;
         met.map(drop).with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
     }

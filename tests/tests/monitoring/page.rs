@@ -12,14 +12,14 @@ use demo::{
     releases::{Bad, Recipe},
 };
 use rustix::process::{Pid, Signal, kill_process};
-use tests::{OneDaemon, Stage, policy, within};
+use tests::{AgentCommand, TestFleet, policy, poll_until};
 
 use crate::browser::{Browser, ENTER, TAB};
 
 const MARKUP: &str = "</pre><img src=x onerror=alert(1)>";
 
-async fn open(stage: &Stage, path: &str) -> Result<(Page, Browser)> {
-    let page = Page::start(stage.fleet.cli(), &["--no-open"]).await?;
+async fn open(fixture: &TestFleet, path: &str) -> Result<(Page, Browser)> {
+    let page = Page::start(fixture.fleet.cli(), &["--no-open"]).await?;
     let browser = Browser::open(&format!("{}{path}", page.url)).await?;
     Ok((page, browser))
 }
@@ -28,10 +28,10 @@ fn failing(output: &str) -> Recipe {
     Recipe { bad: Some(Bad::Exit), first: format!("echo '{output}'"), ..Recipe::good("bad") }
 }
 
-/// Runs a command in a shell that has none of the variables that told the page about its fleet.
-async fn paste(stage: &Stage, command: &str) -> Result<()> {
+/// Runs a command in a shell without the variables that point the CLI at the fleet.
+async fn paste(fixture: &TestFleet, command: &str) -> Result<()> {
     let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.env_clear().env("PATH", stage.agent_program().parent().context("a folder")?);
+    shell.env_clear().env("PATH", fixture.agent_program().parent().context("a folder")?);
     let output = shell.args(["-c", command]).output().await?;
     assert!(output.status.success(), "{command}: {output:?}");
     Ok(())
@@ -43,18 +43,18 @@ fn signal(page: &Page, signal: Signal) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_good_rollout_is_followed_by_keyboard() -> Result<()> {
-    let (stage, _) = Stage::serving(5).await?;
-    let (_page, browser) = open(&stage, "").await?;
+async fn good_rollout_is_followed_by_keyboard() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(5).await?;
+    let (_page, browser) = open(&fixture, "").await?;
     browser.shows("h1", "All services are healthy").await?;
     browser.inspect("overview").await?;
     browser.press(&[TAB, TAB, ENTER]).await?;
     browser.shows("h1", "web is healthy").await?;
 
-    let release = stage.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
-    let file = stage.dir().join("policy.toml");
+    let release = fixture.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
+    let file = fixture.dir().join("policy.toml");
     fs::write(&file, "max_unavailable = 2\nsoak = '3s'")?;
-    tests::done(&stage, &[0], &format!("push {release} web --by engineer --policy {}", file.display()))
+    tests::run_ok(&fixture, &[0], &format!("push {release} web --by engineer --policy {}", file.display()))
         .await?;
     browser.shows("h1", "web is being updated").await?;
     browser.shows("#waits", "No action needed").await?;
@@ -66,20 +66,20 @@ async fn a_good_rollout_is_followed_by_keyboard() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_push_shows_its_reason_its_backup_and_a_colour_for_each_step() -> Result<()> {
-    let mut stage = Stage::headless(1, "")?;
+async fn first_push_shows_reason_backup_and_step_colours() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
     let service = "[service.web]\nbefore_migrate = ['/bin/sh', '-c', 'sleep 1; echo backup-1']";
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config).replace("[service.web]", service)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let (_page, browser) = open(&stage, "services/web").await?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config).replace("[service.web]", service)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let (_page, browser) = open(&fixture, "services/web").await?;
     browser.shows("h1", "web is not deployed yet").await?;
     browser.inspect("not-deployed").await?;
 
-    let release = stage.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
+    let release = fixture.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
     fs::write(format!("{release}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
     let reason = "Add the orders table, for the new checkout";
-    let pushed = stage.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
+    let pushed = fixture.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
     assert!(pushed.status.success(), "{pushed:?}");
     browser.shows("#history", "Completed").await?;
     browser.shows("#history .wide", reason).await?;
@@ -90,11 +90,11 @@ async fn a_first_push_shows_its_reason_its_backup_and_a_colour_for_each_step() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
-    let (stage, _) = Stage::serving(3).await?;
-    let (_page, browser) = open(&stage, "services/web").await?;
-    let release = stage.release(&failing("error: DATABASE_URL is not set"))?;
-    stage.push(&release, Policy { on_failure: OnFailure::Pause.into(), ..policy() }).await?;
+async fn halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(3).await?;
+    let (_page, browser) = open(&fixture, "services/web").await?;
+    let release = fixture.release(&failing("error: DATABASE_URL is not set"))?;
+    fixture.push(&release, Policy { on_failure: OnFailure::Pause.into(), ..policy() }).await?;
     browser.shows("h1", "web needs action").await?;
     browser.shows("#failures pre", "DATABASE_URL").await?;
     browser.shows("#hosts", "Update failed").await?;
@@ -104,15 +104,15 @@ async fn a_halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
     browser.shows("#toast", "Copied").await?;
     let command = browser.clipboard().await?;
     assert!(command.starts_with("deployinator abort "), "{command}");
-    paste(&stage, &command).await?;
+    paste(&fixture, &command).await?;
     browser.shows("h1", "web is healthy").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolled_back_rollout_shows_its_output_as_text() -> Result<()> {
-    let (stage, _) = Stage::serving(3).await?;
-    let (page, browser) = open(&stage, "services/web").await?;
-    let push = stage.push(&stage.release(&failing(MARKUP))?, policy()).await?;
+async fn rolled_back_rollout_shows_its_output_as_text() -> Result<()> {
+    let (fixture, _) = TestFleet::serving(3).await?;
+    let (page, browser) = open(&fixture, "services/web").await?;
+    let push = fixture.push(&fixture.release(&failing(MARKUP))?, policy()).await?;
     browser.shows("#rollout", "Rolled back").await?;
     browser.shows("#facts", "Quarantined").await?;
     browser.visit(&format!("{}services/web/r{}", page.url, push.rollout)).await?;
@@ -122,20 +122,20 @@ async fn a_rolled_back_rollout_shows_its_output_as_text() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_majority_and_a_lost_command_line_are_shown_until_they_return() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let (page, browser) = open(&stage, "").await?;
-    stage.fleet.kill(0)?;
+async fn lost_majority_and_disconnection_are_shown() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let (page, browser) = open(&fixture, "").await?;
+    fixture.fleet.kill(0)?;
     browser.shows("#attention-web", "h1").await?;
-    stage.fleet.kill(1)?;
+    fixture.fleet.kill(1)?;
     browser.shows("#outage", "The fleet has no majority").await?;
     browser.shows("#outage .command", "--lost h1 h2").await?;
     browser.until("document.title.startsWith('Unknown')").await?;
     browser.inspect("no-majority").await?;
     let preview = browser.eval("$('#outage code').textContent").await?;
-    paste(&stage, preview.as_str().context("a command")?).await?;
-    stage.fleet.start(0)?;
-    stage.fleet.start(1)?;
+    paste(&fixture, preview.as_str().context("a command")?).await?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.start(1)?;
     browser.shows("h1", "healthy").await?;
 
     signal(&page, Signal::STOP)?;
@@ -146,21 +146,21 @@ async fn a_lost_majority_and_a_lost_command_line_are_shown_until_they_return() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<()> {
-    let mut stage = Stage::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let broken = stage.dir().join("broken");
-    let bob = stage.dir().join("bob");
+async fn other_services_deployer_can_view_a_crash_loop() -> Result<()> {
+    let mut fixture = TestFleet::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let broken = fixture.dir().join("broken");
+    let bob = fixture.dir().join("bob");
     let first = format!("if [ -e '{}' ]; then echo 'disk is full'; exit 3; fi", broken.display());
-    stage.serve(&Recipe { first, ..Recipe::good("first") }).await?;
+    fixture.serve(&Recipe { first, ..Recipe::good("first") }).await?;
     demo::trust::person("bob", &bob)?;
-    let page = Page::start(stage.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
+    let page = Page::start(fixture.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
     let browser = Browser::open(&format!("{}services/web", page.url)).await?;
     browser.shows("footer", "bob, deployer of api").await?;
 
     fs::write(broken, "")?;
-    for pid in stage.pids().await?.into_values() {
+    for pid in fixture.pids().await?.into_values() {
         kill_process(Pid::from_raw(pid.cast_signed()).context("a process id")?, Signal::KILL)?;
     }
     browser.shows("h1", "web is down").await?;
@@ -172,23 +172,23 @@ async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_browser_gets_a_private_file_instead_of_the_token() -> Result<()> {
-    let stage = Stage::formed(1).await?;
-    let opener = stage.dir().join("opener");
+async fn browser_gets_a_private_file_instead_of_the_token() -> Result<()> {
+    let fixture = TestFleet::formed(1).await?;
+    let opener = fixture.dir().join("opener");
     fs::write(&opener, "#!/bin/sh\nprintf %s \"$*\" > \"$0.arguments\"\n")?;
     fs::set_permissions(&opener, fs::Permissions::from_mode(0o755))?;
-    let mut cli = stage.fleet.cli();
-    cli.env("BROWSER", &opener).env("TMPDIR", stage.dir());
+    let mut cli = fixture.fleet.cli();
+    cli.env("BROWSER", &opener).env("TMPDIR", fixture.dir());
     let mut page = Page::start(cli, &[]).await?;
     let arguments =
         async || fs::read_to_string(opener.with_extension("arguments")).ok().filter(|it| !it.is_empty());
-    let file = within("the browser is started", arguments).await?;
+    let file = poll_until("the browser is started", arguments).await?;
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
     let browser = Browser::open(&format!("file://{file}")).await?;
     browser.shows("#services", "web").await?;
 
     let port = page.url.parse::<hyper::Uri>()?.port_u16().context("a port")?;
-    tests::ends_with(&stage, &[], 0, &format!("ui --port {port}"), (64, "choose another --port")).await?;
+    tests::expect_exit(&fixture, &[], 0, &format!("ui --port {port}"), (64, "choose another --port")).await?;
     // To the script, this is how another program on the same port looks.
     browser.eval("$('html').dataset.instance = 'other'").await?;
     browser.shows("#disconnected", "out of date").await?;

@@ -1,12 +1,12 @@
-//! Releases that are Nix store paths, through real agents and Nix itself. `cargo xtask nix` runs this, after `cargo xtask setup nix`.
+//! Nix store paths as releases, with real agents and Nix. Run `cargo xtask setup nix`, then `cargo xtask nix`.
 
 #[path = "../../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
 mod elixir;
-#[path = "../../../crates/adapters/nixstore/tests/real/nixery.rs"]
+#[path = "../../../crates/adapters/nixstore/tests/real/test_nix.rs"]
 #[allow(dead_code)]
-mod nixery;
+mod test_nix;
 mod nixos;
 mod uploads;
 
@@ -15,49 +15,49 @@ use std::{collections::BTreeSet, fs, ops::Deref};
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{fleet::Programs, reaper};
-use nixery::{Nixery, Recipe};
-use tests::{PATIENCE, Stage, exit_of, next_of, policy, web, with_own_mounts};
+use test_nix::{TestNix, Recipe};
+use tests::{WAIT_TIMEOUT, TestFleet, exit_of, next_of, policy, web, with_own_mounts};
 
-/// A Nix whose releases run nowhere when the test is over: their processes work in its store, which the stage does not know. It is to be made
-/// before the stage, which ends agents and keepers.
-struct Home(Nixery);
+/// On drop, kills the processes that run from this Nix store, which the fleet fixture does not know about.
+/// Create it before the fixture, so that agents and keepers are stopped first.
+struct NixGuard(TestNix);
 
-impl Deref for Home {
-    type Target = Nixery;
-    fn deref(&self) -> &Nixery {
+impl Deref for NixGuard {
+    type Target = TestNix;
+    fn deref(&self) -> &TestNix {
         &self.0
     }
 }
 
-impl Drop for Home {
+impl Drop for NixGuard {
     fn drop(&mut self) {
         reaper::kill_using_dir(&self.0.path(""));
     }
 }
 
 /// A fleet whose agents take store paths from the cache of this Nix.
-async fn formed(nixery: &Nixery, hosts: usize) -> Result<Stage> {
-    formed_with(nixery, hosts, &nixery.cache()).await
+async fn formed(nix: &TestNix, hosts: usize) -> Result<TestFleet> {
+    formed_with(nix, hosts, &nix.cache()).await
 }
 
-/// The same, from another cache.
-async fn formed_with(nixery: &Nixery, hosts: usize, cache: &str) -> Result<Stage> {
-    let mut stage = Stage::set(hosts).await?;
-    for agent in &stage.fleet.agents {
+/// Like [`formed`], with another cache.
+async fn formed_with(nix: &TestNix, hosts: usize, cache: &str) -> Result<TestFleet> {
+    let mut fixture = TestFleet::new(hosts).await?;
+    for agent in &fixture.fleet.agents {
         let text = fs::read_to_string(&agent.config)?;
         let store = format!(
             "[store]\nkind = \"nix\"\nstore_dir = {:?}\nsubstituters = [{:?}]\ntrusted_public_keys = [{:?}]\n",
-            nixery.store_dir(),
+            nix.store_dir(),
             cache,
-            nixery.key
+            nix.key
         );
         let changed = text.replace("[store]\nkind = \"directory\"\n", &store);
-        ensure!(changed != text, "no store of directories in {text}");
+        ensure!(changed != text, "no directory store in {text}");
         fs::write(&agent.config, changed)?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    Ok(stage)
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    Ok(fixture)
 }
 
 /// A release of the demo's service.
@@ -71,79 +71,77 @@ fn recipe(runs: &std::path::Path) -> Result<Recipe> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let mut stage = formed(&nixery, 2).await?;
-    let runs = nixery.path("runs");
-    let first = nixery.offer(&recipe(&runs)?);
-    let push = stage.push(&first, policy()).await?;
+async fn store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
+    let nix = NixGuard(TestNix::new());
+    let mut fixture = formed(&nix, 2).await?;
+    let runs = nix.path("runs");
+    let first = nix.offer(&recipe(&runs)?);
+    let push = fixture.push(&first, policy()).await?;
     let release = push.release.clone().context("a release")?;
-    ensure!(first.ends_with(&release.id) && release.migrates, "{release:?} is another than {first}");
-    let ended = stage.watch(&push).ended().await?;
+    ensure!(first.ends_with(&release.id) && release.migrates, "{release:?} does not match {first}");
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!(fs::read_to_string(&runs)?, "run\n", "the migration was run once");
-    stage.all_on(&release.id).await?;
-    let served: BTreeSet<String> = stage.answers().await?.into_iter().collect();
+    fixture.all_on(&release.id).await?;
+    let served: BTreeSet<String> = fixture.answers().await?.into_iter().collect();
     assert_eq!(served, BTreeSet::from([release.id.clone()]));
-    let roots = nixery.run("nix-store", &["--query", "--roots", &first]);
-    for agent in &stage.fleet.agents {
+    let roots = nix.run("nix-store", &["--query", "--roots", &first]);
+    for agent in &fixture.fleet.agents {
         let root = agent.state.join("nix/roots").join(&release.id);
-        assert!(roots.contains(root.to_str().context("a path")?), "{} is none of {roots}", root.display());
+        assert!(roots.contains(root.to_str().context("a path")?), "{} is not in {roots}", root.display());
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_link_and_the_output_of_a_build_are_pushed_with_where_they_come_from() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let mut stage = formed(&nixery, 1).await?;
-    let runs = nixery.path("runs");
-    let first = nixery.offer(&recipe(&runs)?);
-    let second = nixery.offer(&recipe(&runs)?);
-    let policy = nixery.path("policy.toml");
+async fn push_accepts_result_links_and_build_json() -> Result<()> {
+    let nix = NixGuard(TestNix::new());
+    let mut fixture = formed(&nix, 1).await?;
+    let runs = nix.path("runs");
+    let first = nix.offer(&recipe(&runs)?);
+    let second = nix.offer(&recipe(&runs)?);
+    let policy = nix.path("policy.toml");
     fs::write(&policy, "soak = \"200ms\"\n")?;
-    let link = nixery.path("result");
+    let link = nix.path("result");
     std::os::unix::fs::symlink(&first, &link)?;
-    let mut push = tokio::process::Command::from(stage.fleet.cli());
+    let mut push = tokio::process::Command::from(fixture.fleet.cli());
     push.arg("push").arg(&link).args(["--service", "web", "--wait", "--policy"]).arg(&policy);
     push.args(["--git-rev", "1a2b3c4", "--ci-run", "https://ci.example.com/77", "--author", "ann"]);
-    let done = push.output().await?;
-    assert_eq!(done.status.code(), Some(0), "{}", String::from_utf8_lossy(&done.stderr));
-    stage.all_on(first.rsplit('/').next().context("a name")?).await?;
+    let output = push.output().await?;
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
+    fixture.all_on(first.rsplit('/').next().context("a name")?).await?;
 
     let built = format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{"out":"{second}"}}}}]"#);
-    let json = nixery.path("built.json");
+    let json = nix.path("built.json");
     fs::write(&json, built)?;
-    let mut push = tokio::process::Command::from(stage.fleet.cli());
+    let mut push = tokio::process::Command::from(fixture.fleet.cli());
     push.args(["push", "-", "--service", "web", "--wait"]).stdin(fs::File::open(&json)?);
-    let done = push.output().await?;
-    assert_eq!(done.status.code(), Some(0), "{}", String::from_utf8_lossy(&done.stderr));
-    stage.all_on(second.rsplit('/').next().context("a name")?).await?;
+    let output = push.output().await?;
+    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
+    fixture.all_on(second.rsplit('/').next().context("a name")?).await?;
 
-    let of = |provenance: &v1::Provenance| provenance.git_rev.clone();
-    let history = stage.history_at(0).await?;
+    let git_rev = |provenance: &v1::Provenance| provenance.git_rev.clone();
+    let history = fixture.history_at(0).await?;
     let revs: Vec<Option<String>> =
-        history.iter().map(|rollout| rollout.provenance.as_ref().map(of)).collect();
+        history.iter().map(|rollout| rollout.provenance.as_ref().map(git_rev)).collect();
     assert_eq!(revs.last(), Some(&Some("1a2b3c4".to_owned())));
-    let text = tokio::process::Command::from(stage.fleet.cli())
-        .args(["history", "--service", "web"])
-        .output()
-        .await?;
+    let mut cli = tokio::process::Command::from(fixture.fleet.cli());
+    let text = cli.args(["history", "--service", "web"]).output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
     ensure!(text.contains("from git 1a2b3c4 by ann, https://ci.example.com/77"), "{text}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_cannot_be_fetched_is_rejected_at_the_push() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let stage = formed(&nixery, 1).await?;
-    let none = format!("{}/00000000000000000000000000000000-none", nixery.store_dir().display());
+async fn unfetchable_source_is_rejected_at_push() -> Result<()> {
+    let nix = NixGuard(TestNix::new());
+    let fixture = formed(&nix, 1).await?;
+    let none = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
     for (source, words, next) in [
         ("/srv/web", "is not a store path", "./result"),
         (none.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
     ] {
-        let refused = stage.push_at(0, source, None).await?.expect_err("it was taken");
+        let refused = fixture.push_at(0, source, None).await?.expect_err("the push should be refused");
         assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
         assert!(refused.message().contains(words), "{refused:?}");
         assert!(next_of(&refused).is_some_and(|text| text.contains(next)), "{refused:?}");
@@ -152,36 +150,29 @@ async fn what_cannot_be_fetched_is_rejected_at_the_push() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn how_far_staging_is_can_be_watched() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let folder = nixery.path("cache");
+async fn status_shows_staging_progress() -> Result<()> {
+    let nix = NixGuard(TestNix::new());
+    let folder = nix.path("cache");
     let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
-    let mut stage = formed_with(&nixery, 1, &cache).await?;
-    let path = nixery.offer(&Recipe { pad: 16, ..recipe(&nixery.path("runs"))? });
-    let push = stage.push(&path, policy()).await?;
+    let mut fixture = formed_with(&nix, 1, &cache).await?;
+    let path = nix.offer(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
+    let push = fixture.push(&path, policy()).await?;
     let release = push.release.clone().context("a release")?.id;
-    let of = |status: &v1::StatusResponse| web(status).and_then(|web| web.hosts.first()?.staging.clone());
-    let first = stage
-        .fleet
-        .wait_for("the host says how far it is", PATIENCE, |status| {
-            of(status).is_some_and(|staging| staging.bytes_done > 0)
-        })
-        .await?;
-    let first = of(&first).context("it was there")?;
+    let progress = |status: &v1::StatusResponse| web(status).and_then(|web| web.hosts.first()?.staging.clone());
+    let has_begun = |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > 0);
+    let first = fixture.fleet.wait_for("the host reports progress", WAIT_TIMEOUT, has_begun).await?;
+    let first = progress(&first).context("staging progress")?;
     ensure!(first.release == release && first.paths == 1 && first.bytes >= 16 << 20, "{first:?}");
-    let further = stage
-        .fleet
-        .wait_for("it is further", PATIENCE, |status| {
-            of(status).is_some_and(|staging| first.bytes_done < staging.bytes_done)
-        })
-        .await?;
-    let text = tokio::process::Command::from(stage.fleet.cli()).arg("status").output().await?;
+    let has_advanced =
+        |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > first.bytes_done);
+    let further = fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
+    let text = tokio::process::Command::from(fixture.fleet.cli()).arg("status").output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
     ensure!(text.contains("staging 0 of 1 paths, "), "{text}\n{further:?}");
-    let ended = stage.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    let status = stage.all_on(&release).await?;
-    assert_eq!(of(&status), None, "it is over");
+    let status = fixture.all_on(&release).await?;
+    assert_eq!(progress(&status), None, "staging should be finished");
     Ok(())
 }
 
@@ -195,38 +186,37 @@ fn fill(file: &std::path::Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_there_is_room() -> Result<()> {
-    let name = "a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_there_is_room";
-    with_own_mounts(name, async || {
-        let nixery = Home(Nixery::new());
-        let disk = nixery.path("nix");
+async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
+    with_own_mounts(async || {
+        let nix = NixGuard(TestNix::new());
+        let disk = nix.path("nix");
         let mut mount = std::process::Command::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", "size=200m", "tmpfs"]).arg(&disk).status()?;
         ensure!(mounted.success(), "mount ended with {mounted}");
-        fs::create_dir_all(nixery.store_dir())?;
-        let folder = nixery.path("cache");
+        fs::create_dir_all(nix.store_dir())?;
+        let folder = nix.path("cache");
         let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
-        let mut stage = formed_with(&nixery, 1, &cache).await?;
-        let path = nixery.offer(&Recipe { pad: 16, ..recipe(&nixery.path("runs"))? });
-        let push = stage.push(&path, policy()).await?;
+        let mut fixture = formed_with(&nix, 1, &cache).await?;
+        let path = nix.offer(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
+        let push = fixture.push(&path, policy()).await?;
         let begun = |status: &v1::StatusResponse| {
             web(status)
                 .and_then(|web| web.hosts.first()?.staging.as_ref())
                 .is_some_and(|staging| staging.bytes_done > 0)
         };
-        stage.fleet.wait_for("a part of it is here", PATIENCE, begun).await?;
+        fixture.fleet.wait_for("the fetch has begun", WAIT_TIMEOUT, begun).await?;
         let filler = disk.join("filler");
         fill(&filler)?;
-        let says = |status: &v1::StatusResponse, words: &str| {
+        let reports = |status: &v1::StatusResponse, words: &str| {
             let trouble = web(status).and_then(|web| web.hosts.first()?.stage_trouble.clone());
             trouble.is_some_and(|trouble| trouble.contains(words))
         };
-        let full = |status: &v1::StatusResponse| says(status, "ran out of space during the fetch");
-        stage.fleet.wait_for("the host says that its disk became full", PATIENCE, full).await?;
-        let needs = |status: &v1::StatusResponse| says(status, "of free space");
-        stage.fleet.wait_for("the next attempt says what it needs", PATIENCE, needs).await?;
+        let full = |status: &v1::StatusResponse| reports(status, "ran out of space during the fetch");
+        fixture.fleet.wait_for("the host reports a full disk", WAIT_TIMEOUT, full).await?;
+        let needs = |status: &v1::StatusResponse| reports(status, "of free space");
+        fixture.fleet.wait_for("the retry reports the space it needs", WAIT_TIMEOUT, needs).await?;
         fs::remove_file(&filler)?;
-        let ended = stage.watch(&push).ended().await?;
+        let ended = fixture.watch(&push).ended().await?;
         assert_eq!(ended.exit_code, 0, "{ended:#?}");
         Ok(())
     })
@@ -235,19 +225,19 @@ async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_t
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_paths_share_their_assets() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let stage = formed(&nixery, 1).await?;
-    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let nix = NixGuard(TestNix::new());
+    let fixture = formed(&nix, 1).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     let mut folders = Vec::new();
     for name in ["one", "two"] {
         let script = format!(
             "mkdir $out/assets; echo {name} > $out/assets/{name}.js\n\
              echo 'version = 1\nservice.web.assets = \"assets\"' > $out/deployinator.toml"
         );
-        let path = nixery.offer(&Recipe { script, ..recipe(&nixery.path("runs"))? });
-        let push = stage.push(&path, policy()).await?;
-        assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-        folders.push(stage.fleet.agents[0].state.join("current/web/assets").canonicalize()?);
+        let path = nix.offer(&Recipe { script, ..recipe(&nix.path("runs"))? });
+        let push = fixture.push(&path, policy()).await?;
+        assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+        folders.push(fixture.fleet.agents[0].state.join("current/web/assets").canonicalize()?);
     }
     assert_eq!(fs::read_to_string(folders[0].join("two.js"))?, "two\n");
     assert_eq!(fs::read_to_string(folders[1].join("one.js"))?, "one\n");
@@ -256,14 +246,14 @@ async fn store_paths_share_their_assets() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn job_runs_from_store_path() -> Result<()> {
-    let nixery = Home(Nixery::new());
-    let stage = formed(&nixery, 1).await?;
-    tests::says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    let nix = NixGuard(TestNix::new());
+    let fixture = formed(&nix, 1).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     let manifest =
         "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
     let script = format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");
-    let path = nixery.offer(&Recipe { script, ..recipe(&nixery.path("runs"))? });
-    let push = stage.push(&path, policy()).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    tests::ends_with(&stage, &[], 0, "run --job report", (0, "from the store")).await.map(drop)
+    let path = nix.offer(&Recipe { script, ..recipe(&nix.path("runs"))? });
+    let push = fixture.push(&path, policy()).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    tests::expect_exit(&fixture, &[], 0, "run --job report", (0, "from the store")).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! The modules for NixOS, evaluated and built by Nix itself. What they need of nixpkgs is in `nixos/tests`: a stand-in for its library, for which the
-//! real one is taken as well where `NIXPKGS_LIB` names it, and one for its packages and options.
+//! Evaluates and builds the NixOS modules with real Nix. `nixos/tests` has fakes of nixpkgs' library, packages and
+//! options. If `NIXPKGS_LIB` is set, the tests also use the real library.
 
 mod builder;
 mod settings;
@@ -14,13 +14,13 @@ use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
 use serde_json::{Value, json};
 
-use crate::nixery::{Nixery, text};
+use crate::test_nix::{TestNix, text};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const FILE: &str = "environment.etc.\"deployinator/10-nixos.toml\".source";
 
-/// A host that is complete; what a test adds to `services.deployinator` and beside it stands in its place.
-fn host(settings: &str, beside: &str) -> String {
+/// A host's module. `settings` goes into `services.deployinator.settings`, and `extra` at the top level.
+fn host(settings: &str, extra: &str) -> String {
     format!(
         r#"{{
           imports = [ {ROOT}/nixos ];
@@ -33,7 +33,7 @@ fn host(settings: &str, beside: &str) -> String {
               {settings}
             }};
           }};
-          {beside}
+          {extra}
         }}"#
     )
 }
@@ -42,48 +42,48 @@ const LISTEN: &str = "agent.listen = \"127.0.0.1:7100\";";
 const STORE: &str = "store.kind = \"directory\";";
 const WEB: &str = "service.web = { port = 8080; probe.kind = \"http\"; environment = { LANG = \"C\"; TZDIR = \"/zones\"; }; };";
 
-/// Nix, with the agent's programs as the package, and each library that the modules are to work with.
-struct Bench {
-    nixery: Nixery,
+/// A Nix installation with our programs as the package, and the nixpkgs libraries to test against.
+struct NixosFixture {
+    nix: TestNix,
     libraries: Vec<String>,
 }
 
-impl Bench {
+impl NixosFixture {
     fn new() -> Result<Self> {
-        let nixery = Nixery::new();
+        let nix = TestNix::new();
         let agent = Programs::find()?.agent;
-        fs::create_dir(nixery.path("programs"))?;
-        std::os::unix::fs::symlink(agent.parent().context("a folder")?, nixery.path("programs/bin"))?;
-        let units = nixery.path("programs/lib/systemd/system");
+        fs::create_dir(nix.path("programs"))?;
+        std::os::unix::fs::symlink(agent.parent().context("a folder")?, nix.path("programs/bin"))?;
+        let units = nix.path("programs/lib/systemd/system");
         fs::create_dir_all(&units)?;
         tests::copy_system_units(Path::new(&units))?;
         let mut libraries = vec![format!("{ROOT}/nixos/tests/lib.nix")];
         libraries.extend(env::var("NIXPKGS_LIB"));
-        Ok(Self { nixery, libraries })
+        Ok(Self { nix, libraries })
     }
 
     fn run(&self, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
         self.run_on("host.nix", program, library, module, more)
     }
 
-    /// Runs a program of Nix on a file of `nixos/tests`.
+    /// Runs a Nix command on a file in `nixos/tests`.
     fn run_on(&self, file: &str, program: &str, library: &str, module: &str, more: &[&str]) -> Output {
         let host = format!("{ROOT}/nixos/tests/{file}");
         let library = format!("import {library}");
-        let programs = self.nixery.path("programs");
+        let programs = self.nix.path("programs");
         let mut args = vec![host.as_str(), "--arg", "lib", &library, "--arg", "module", module];
         args.extend(["--argstr", "programs", text(&programs), "--option", "sandbox", "false"]);
         args.extend(["--option", "build-users-group", "", "--option", "substituters", ""]);
         args.extend(more);
-        self.nixery.try_run(program, &args)
+        self.nix.try_run(program, &args)
     }
 
-    /// What a part of the host's configuration comes to, with each library.
+    /// Evaluates an attribute of the host's configuration. All libraries must give the same value.
     fn evaluated(&self, module: &str, attribute: &str) -> Result<Value> {
         let mut found = None;
         for library in &self.libraries {
             let args = ["--eval", "--strict", "--json", "--read-write-mode", "-A", attribute];
-            let value = serde_json::from_str(&said(self.run("nix-instantiate", library, module, &args))?)?;
+            let value = serde_json::from_str(&stdout_of(self.run("nix-instantiate", library, module, &args))?)?;
             ensure!(
                 found.is_none() || found.as_ref() == Some(&value),
                 "{library}: {value:#} is not {found:#?}"
@@ -93,28 +93,27 @@ impl Bench {
         found.context("a library")
     }
 
-    /// The path of what a part of the host's configuration is built to.
+    /// Builds an attribute of the host's configuration, and returns its store path.
     fn built(&self, module: &str, attribute: &str) -> Result<String> {
         let library = &self.libraries[0];
-        Ok(said(self.run("nix-build", library, module, &["--no-out-link", "-A", attribute]))?
-            .trim()
-            .to_owned())
+        let output = self.run("nix-build", library, module, &["--no-out-link", "-A", attribute]);
+        Ok(stdout_of(output)?.trim().to_owned())
     }
 
     /// Builds the whole fake system.
     fn system(&self, module: &str) -> Result<String> {
         let built = self.run_on("system.nix", "nix-build", &self.libraries[0], module, &["--no-out-link"]);
-        Ok(said(built)?.trim().to_owned())
+        Ok(stdout_of(built)?.trim().to_owned())
     }
 
     /// Checks that the configuration file does not build with any library, and that the error has these words.
     fn refuses(&self, module: &str, expected: &[&str]) -> Result<()> {
         for library in &self.libraries {
             let output = self.run("nix-build", library, module, &["--no-out-link", "-A", FILE]);
-            let said = String::from_utf8_lossy(&output.stderr);
-            ensure!(!output.status.success(), "{library} takes {module}");
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            ensure!(!output.status.success(), "{library} accepted {module}");
             for words in expected {
-                ensure!(said.contains(words), "{library}: {words:?} is not in {said}");
+                ensure!(stderr.contains(words), "{library}: {words:?} is not in {stderr}");
             }
         }
         Ok(())
@@ -122,7 +121,7 @@ impl Bench {
 
     /// Writes a fake program, and returns a `PATH` that finds it first.
     fn fake(&self, name: &str, script: &str) -> Result<String> {
-        let bin = self.nixery.path("bin");
+        let bin = self.nix.path("bin");
         fs::create_dir_all(&bin)?;
         fs::write(bin.join(name), format!("#!/bin/sh\n{script}\n"))?;
         fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755))?;
@@ -131,26 +130,26 @@ impl Bench {
 }
 
 /// The output of a command that has succeeded.
-fn said(output: Output) -> Result<String> {
+fn stdout_of(output: Output) -> Result<String> {
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
 
 #[test]
-fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_units() -> Result<()> {
-    let bench = Bench::new()?;
+fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let module = host(&[LISTEN, STORE, WEB].concat(), "services.deployinator.openFirewall = true;");
-    let file = bench.built(&module, FILE)?;
+    let file = fixture.built(&module, FILE)?;
     let written = fs::read_to_string(&file)?;
     for expected in [r#""TZDIR" = "/zones""#, r#""LANG" = "C""#, r#""listen" = "127.0.0.1:7100""#] {
         ensure!(written.contains(expected), "{expected} is not in {written}");
     }
-    ensure!(!written.contains("PATH"), "it would replace an image's PATH: {written}");
-    assert_eq!(bench.evaluated(&module, "networking.firewall.allowedTCPPorts")?, json!([7100]));
+    ensure!(!written.contains("PATH"), "this would replace an image's PATH: {written}");
+    assert_eq!(fixture.evaluated(&module, "networking.firewall.allowedTCPPorts")?, json!([7100]));
 
-    let programs = text(&bench.nixery.path("programs")).to_owned();
-    assert_eq!(bench.evaluated(&module, "systemd.packages")?, json!([programs]));
-    let units = bench.evaluated(&module, "systemd.services")?;
+    let programs = text(&fixture.nix.path("programs")).to_owned();
+    assert_eq!(fixture.evaluated(&module, "systemd.packages")?, json!([programs]));
+    let units = fixture.evaluated(&module, "systemd.services")?;
     let agent = &units["deployinatord"];
     assert_eq!(agent["wantedBy"], json!(["multi-user.target"]));
     let path = agent["path"].as_array().context("packages")?;
@@ -165,54 +164,54 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
         (&json!(false), &json!(false))
     );
     for unit in [agent, holder] {
-        assert_eq!(unit["serviceConfig"], json!({}), "how it runs is said in packaging/systemd alone");
+        assert_eq!(unit["serviceConfig"], json!({}), "service settings belong in packaging/systemd");
     }
     Ok(())
 }
 
 #[test]
 fn extra_packages_reach_the_agent_and_the_services() -> Result<()> {
-    let bench = Bench::new()?;
+    let fixture = NixosFixture::new()?;
     let host = host(WEB, "services.deployinator.extraPackages = [ pkgs.runc ];");
     let module = format!("{{ pkgs, ... }}: {host}");
     for list in ["systemd.services.deployinatord.path", "environment.systemPackages"] {
-        let packages = bench.evaluated(&module, list)?.to_string();
+        let packages = fixture.evaluated(&module, list)?.to_string();
         assert!(packages.contains("-runc\""), "{list}: {packages}");
     }
     Ok(())
 }
 
 #[test]
-fn the_system_of_the_terraform_example_has_aws_support_and_the_accounts() -> Result<()> {
-    let mut bench = Bench::new()?;
+fn terraform_example_has_aws_support_and_accounts() -> Result<()> {
+    let mut fixture = NixosFixture::new()?;
     // Only the fake library lists the sources in place of copying them.
-    bench.libraries.truncate(1);
-    fs::create_dir(bench.nixery.path("virtualisation"))?;
-    fs::write(bench.nixery.path("virtualisation/amazon-image.nix"), "{ }")?;
+    fixture.libraries.truncate(1);
+    fs::create_dir(fixture.nix.path("virtualisation"))?;
+    fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
     let module = format!(
         r#"{{ pkgs, ... }}: import {ROOT}/terraform/examples/nixos/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}"#,
-        text(&bench.nixery.path(""))
+        text(&fixture.nix.path(""))
     );
-    let features = bench.evaluated(&module, "services.deployinator.package.made.buildFeatures")?;
+    let features = fixture.evaluated(&module, "services.deployinator.package.made.buildFeatures")?;
     assert_eq!(features, json!(["agent/aws", "cli/aws"]));
-    let accounts = fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", bench.system(&module)?))?;
+    let accounts = fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", fixture.system(&module)?))?;
     assert_eq!(accounts, "u web\nu worker\n");
     Ok(())
 }
 
 #[test]
-fn the_package_has_the_systemd_units_and_names_sources_that_are_there() -> Result<()> {
-    let mut bench = Bench::new()?;
+fn package_installs_units_and_its_sources_exist() -> Result<()> {
+    let mut fixture = NixosFixture::new()?;
     // Only the fake library lists the sources in place of copying them.
-    bench.libraries.truncate(1);
-    let package = bench.evaluated(&host(WEB, ""), "services.deployinator.package.made")?;
-    let out = bench.nixery.path("out");
+    fixture.libraries.truncate(1);
+    let package = fixture.evaluated(&host(WEB, ""), "services.deployinator.package.made")?;
+    let out = fixture.nix.path("out");
     let mut install = std::process::Command::new("sh");
     install
         .args(["-euc", package["postInstall"].as_str().context("a script")?])
         .env("out", &out)
         .current_dir(ROOT);
-    said(install.output()?)?;
+    stdout_of(install.output()?)?;
     let mut units = 0;
     for unit in fs::read_dir(Path::new(ROOT).join("packaging/systemd"))? {
         let unit = unit?;
@@ -231,11 +230,11 @@ fn the_package_has_the_systemd_units_and_names_sources_that_are_there() -> Resul
     Ok(())
 }
 
-/// What the agent says of a host's configuration, with and without the file that others write.
-fn checked(bench: &Bench, module: &str, name: &str, other: &str) -> Result<[Output; 2]> {
-    let folder = bench.nixery.path("etc/deployinator");
+/// Runs `deployinatord check` on a host's configuration, with and without an additional file.
+fn checked(fixture: &NixosFixture, module: &str, name: &str, other: &str) -> Result<[Output; 2]> {
+    let folder = fixture.nix.path("etc/deployinator");
     fs::create_dir_all(&folder)?;
-    fs::copy(bench.evaluated(module, FILE)?.as_str().context("a path")?, folder.join("10-nixos.toml"))?;
+    fs::copy(fixture.evaluated(module, FILE)?.as_str().context("a path")?, folder.join("10-nixos.toml"))?;
     let agent = Programs::find()?.agent;
     let check = || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
     let alone = check()?;
@@ -244,28 +243,28 @@ fn checked(bench: &Bench, module: &str, name: &str, other: &str) -> Result<[Outp
 }
 
 #[test]
-fn the_agent_waits_for_the_files_that_others_write() -> Result<()> {
-    let bench = Bench::new()?;
+fn agent_unit_waits_for_required_files() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let module = host("service.web = { };", "services.deployinator.requiredFiles = [ \"20-fleet.toml\" ];");
-    let unit = bench.evaluated(&module, "systemd.services.deployinatord.unitConfig")?;
+    let unit = fixture.evaluated(&module, "systemd.services.deployinatord.unitConfig")?;
     assert_eq!(unit, json!({ "ConditionPathExists": ["/etc/deployinator/20-fleet.toml"] }));
     let other = "agent.listen = \"127.0.0.1:7100\"\nstore.kind = \"directory\"\nservice.web.port = 8080\n";
-    let [both, alone] = checked(&bench, &module, "20-fleet.toml", other)?;
-    said(both)?;
-    assert_eq!(alone.status.code(), Some(64), "it was complete without the other file");
+    let [both, alone] = checked(&fixture, &module, "20-fleet.toml", other)?;
+    stdout_of(both)?;
+    assert_eq!(alone.status.code(), Some(64), "the check should fail without the required file");
     Ok(())
 }
 
 #[test]
 fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
-    let bench = Bench::new()?;
+    let fixture = NixosFixture::new()?;
     let module = |more: &str| {
         let settings = format!("settings = {{ inventory.kind = \"ec2\"; {WEB} }};");
         format!(
             "{{ imports = [ {ROOT}/nixos ]; services.deployinator = {{ enable = true; {settings} {more} }}; }}"
         )
     };
-    let refusal = bench.evaluated(&module(""), FILE).expect_err("it has no admin");
+    let refusal = fixture.evaluated(&module(""), FILE).expect_err("an admin is required");
     assert!(refusal.to_string().contains("has no admin"), "{refusal}");
     for (given, expected) in [
         ("", r#""tls" = "aws""#),
@@ -275,15 +274,15 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
     ] {
         // The admin may be in the other file.
         let more = format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {given} }};");
-        let written = fs::read_to_string(bench.evaluated(&module(&more), FILE)?.as_str().context("a path")?)?;
+        let written = fs::read_to_string(fixture.evaluated(&module(&more), FILE)?.as_str().context("a path")?)?;
         assert!(written.contains(&format!("\"transport\" = {{ {expected} }}")), "{written}");
     }
     Ok(())
 }
 
 #[test]
-fn the_hosts_of_the_test_in_virtual_machines_are_configured_rightly() -> Result<()> {
-    let bench = Bench::new()?;
+fn vm_test_hosts_have_valid_configuration() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let module = format!(
         r#"{{ lib, pkgs, ... }}:
         let
@@ -295,15 +294,15 @@ fn the_hosts_of_the_test_in_virtual_machines_are_configured_rightly() -> Result<
         }}"#
     );
     let caches = "store.substituters = [\"http://cache\"]\n";
-    let [both, _] = checked(&bench, &module, "20-cache.toml", caches)?;
-    assert_eq!(said(both)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
-    assert_eq!(bench.evaluated(&module, "nix.enable")?, json!(true));
-    assert_eq!(bench.evaluated(&module, "warnings")?, json!([]));
+    let [both, _] = checked(&fixture, &module, "20-cache.toml", caches)?;
+    assert_eq!(stdout_of(both)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
+    assert_eq!(fixture.evaluated(&module, "nix.enable")?, json!(true));
+    assert_eq!(fixture.evaluated(&module, "warnings")?, json!([]));
     Ok(())
 }
 
 #[test]
-fn the_test_in_virtual_machines_signs_the_systems_that_it_pushes() -> Result<()> {
+fn vm_test_signs_its_system_pushes() -> Result<()> {
     let test = fs::read_to_string(Path::new(ROOT).join("nixos/test-releases.sh"))?;
     let push = test.lines().find(|line| line.contains("deployinator system push")).context("a push")?;
     assert!(push.contains("--nix-key"), "{push}");
@@ -311,36 +310,36 @@ fn the_test_in_virtual_machines_signs_the_systems_that_it_pushes() -> Result<()>
 }
 
 #[test]
-fn the_examples_of_the_page_are_taken() -> Result<()> {
-    let bench = Bench::new()?;
+fn documented_examples_evaluate() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/nixos.md"))?;
     let example = |with: &str| {
         let mut blocks = page.split("```nix\n").skip(1).filter_map(|rest| rest.split("```").next());
         blocks.find(|block| block.contains(with)).with_context(|| format!("an example with {with}"))
     };
     let fleet = format!("{{ imports = [ {ROOT}/nixos ({}) ]; }}", example("settings = {")?);
-    bench.built(&fleet, FILE)?;
+    fixture.built(&fleet, FILE)?;
     let flake =
         format!("deployinator = (import {ROOT}/flake.nix).outputs {{ nixpkgs.lib.genAttrs = _: _: {{ }}; }}");
     // Terraform opens ports in the security group only, so the host's firewall must not close them.
-    fs::create_dir(bench.nixery.path("virtualisation"))?;
-    fs::write(bench.nixery.path("virtualisation/amazon-image.nix"), "{ }")?;
-    let given = format!("inherit deployinator; modulesPath = \"{}\";", text(&bench.nixery.path("")));
+    fs::create_dir(fixture.nix.path("virtualisation"))?;
+    fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
+    let given = format!("inherit deployinator; modulesPath = \"{}\";", text(&fixture.nix.path("")));
     let for_terraform = format!("let {flake}; in ({}) {{ {given} }}", example("amazon-image.nix")?);
-    assert_eq!(bench.evaluated(&for_terraform, "networking.firewall.enable")?, json!(false));
+    assert_eq!(fixture.evaluated(&for_terraform, "networking.firewall.enable")?, json!(false));
 
     let example = example("services.deployinator.builder")?;
     let builder = format!("let {flake}; in ({example}) {{ inherit deployinator; }}");
-    assert_eq!(bench.evaluated(&builder, "services.github-runners.deployinator.enable")?, json!(true));
+    assert_eq!(fixture.evaluated(&builder, "services.github-runners.deployinator.enable")?, json!(true));
     Ok(())
 }
 
 #[test]
-fn what_is_wrong_is_refused_before_it_reaches_a_host_with_the_way_out() -> Result<()> {
-    let bench = Bench::new()?;
+fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let good = [LISTEN, STORE, WEB].concat();
     let with = |more: &str| host(&[&good, more].concat(), "");
-    let beside = |more: &str| host(&good, more);
+    let extra = |more: &str| host(&good, more);
     let caches =
         [LISTEN, WEB, "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };"]
             .concat();
@@ -360,29 +359,29 @@ fn what_is_wrong_is_refused_before_it_reaches_a_host_with_the_way_out() -> Resul
         ),
         (host(&caches, other_user), ["runs as web", "Add web to nix.settings.trusted-users"]),
         (
-            beside("services.deployinator.openFirewal = true;"),
+            extra("services.deployinator.openFirewal = true;"),
             ["services.deployinator.openFirewal'", "does not exist"],
         ),
         (
             host(&[STORE, WEB, "agent.listen = 7100;"].concat(), ""),
             ["services.deployinator.settings.agent.listen'", "is not of type"],
         ),
-        // The agent's own words.
+        // Errors from the agent's own validation.
         (with("service.api.port = 8080;"), ["service.web.port", "8080 is already used by service.api.port"]),
         (with("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
         (with("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
     ] {
-        bench.refuses(&module, &expected)?;
+        fixture.refuses(&module, &expected)?;
     }
-    // And the last two assertions have nothing against what is right.
+    // A trusted user passes the module's assertions.
     let trusted = format!("{other_user} nix.settings.trusted-users = [ \"web\" ];");
-    bench.built(&host(&caches, &trusted), FILE)?;
+    fixture.built(&host(&caches, &trusted), FILE)?;
     Ok(())
 }
 
 #[test]
-fn the_flake_offers_the_modules_and_the_packages() -> Result<()> {
-    let nixery = Nixery::new();
+fn flake_offers_the_modules_and_the_packages() -> Result<()> {
+    let nix = TestNix::new();
     let expression = format!(
         r#"let
           lib = import {ROOT}/nixos/tests/lib.nix;
@@ -394,7 +393,7 @@ fn the_flake_offers_the_modules_and_the_packages() -> Result<()> {
           modules = lib.mapAttrs (_: module: builtins.pathExists module) outputs.nixosModules;
         }}"#
     );
-    let found = nixery.run("nix-instantiate", &["--eval", "--strict", "--json", "--expr", &expression]);
+    let found = nix.run("nix-instantiate", &["--eval", "--strict", "--json", "--expr", &expression]);
     let packages = json!({ "default": [], "aws": ["agent/aws", "cli/aws"] });
     let expected = json!({
         "features": { "x86_64-linux": packages, "aarch64-linux": packages },

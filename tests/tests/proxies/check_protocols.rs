@@ -1,7 +1,7 @@
 //! HAProxy's checks with a PROXY header, and with protocols that the check responder does not speak.
 
 use anyhow::{Result, ensure};
-use tests::says;
+use tests::wait_for_output;
 
 use crate::{
     proxy::Kind,
@@ -11,7 +11,7 @@ use crate::{
 
 /// HAProxy's snippet, with `options` added to each server.
 async fn reconfigure(site: &Site, options: &str) -> Result<()> {
-    let snippet = upstreams::from_snippets(Kind::Haproxy, &site.stage).await?;
+    let snippet = upstreams::from_snippets(Kind::Haproxy, &site.fixture).await?;
     ensure!(snippet.contains(" inter "), "{snippet}");
     site.proxy.reconfigure(&snippet.replace(" inter ", &format!(" {options} inter "))).await
 }
@@ -28,11 +28,11 @@ async fn checks_with_a_proxy_header_allow_a_rollout() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_names_the_sender_of_checks_that_are_not_understood() -> Result<()> {
+async fn status_names_the_sender_of_unsupported_checks() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
     for (options, cause) in [("check-ssl verify none", "a TLS handshake"), ("check-proto h2", "HTTP/2")] {
         reconfigure(&site, options).await?;
-        says(&site.stage, "status", &format!("{} sent {cause}", site.proxy.address.ip())).await?;
+        wait_for_output(&site.fixture, "status", &format!("{} sent {cause}", site.proxy.address.ip())).await?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use api::v1::HostPhase;
-use tests::{Stage, done, says, within};
+use tests::{TestFleet, run_ok, wait_for_output, poll_until};
 
 use crate::{
     proxy::{Kind, Proxy},
@@ -27,15 +27,15 @@ async fn serving(
     file: &str,
     checks: &str,
     after: &str,
-) -> Result<(Stage, Vec<Proxy>, Receiver)> {
+) -> Result<(TestFleet, Vec<Proxy>, Receiver)> {
     let receiver = Receiver::up(|_, _| Some(200))?;
-    let mut stage = Stage::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
+    let mut fixture = TestFleet::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
     let from: Vec<_> =
-        stage.fleet.agents[..fronts].iter().map(|it| format!("{}/32", it.address.ip())).collect();
+        fixture.fleet.agents[..fronts].iter().map(|it| format!("{}/32", it.address.ip())).collect();
     let table = format!(
         "[service.web]\nbalancer = {{ kind = 'check', port = {CHECK_PORT}, {checks}, from = {from:?} }}\n"
     );
-    for agent in &mut stage.fleet.agents {
+    for agent in &mut fixture.fleet.agents {
         let dir = agent.config.with_extension("d");
         fs::create_dir(&dir)?;
         fs::copy(&agent.config, dir.join("10-host.toml"))?;
@@ -44,18 +44,18 @@ async fn serving(
     }
     let mut proxies = Vec::new();
     for number in 0..fronts {
-        proxies.push(start_front(&stage, number).await?);
+        proxies.push(start_front(&fixture, number).await?);
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&abrupt("first", None)).await?;
-    Ok((stage, proxies, receiver))
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&abrupt("first", None)).await?;
+    Ok((fixture, proxies, receiver))
 }
 
-async fn start_front(stage: &Stage, number: usize) -> Result<Proxy> {
-    let address = (stage.fleet.agents[number].address.ip(), PROXY_PORT).into();
-    let upstreams = upstreams::from_snippets(Kind::Haproxy, stage).await?;
-    Proxy::start(Kind::Haproxy, &stage.dir().join(format!("front-{number}")), address, &upstreams).await
+async fn start_front(fixture: &TestFleet, number: usize) -> Result<Proxy> {
+    let address = (fixture.fleet.agents[number].address.ip(), PROXY_PORT).into();
+    let upstreams = upstreams::from_snippets(Kind::Haproxy, fixture).await?;
+    Proxy::start(Kind::Haproxy, &fixture.dir().join(format!("front-{number}")), address, &upstreams).await
 }
 
 fn alarms(receiver: &Receiver) -> usize {
@@ -63,16 +63,16 @@ fn alarms(receiver: &Receiver) -> usize {
     messages.iter().filter(|it| it["data"]["title"].to_string().contains(SILENT)).count()
 }
 
-async fn recovers(stage: &Stage) -> Result<()> {
-    let is_well = async || done(stage, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
-    within("the notice is gone", is_well).await.map(drop)
+async fn recovers(fixture: &TestFleet) -> Result<()> {
+    let is_healthy = async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
+    poll_until("the notice is gone", is_healthy).await.map(drop)
 }
 
-async fn restart_agents(stage: &mut Stage) -> Result<()> {
-    for number in 0..stage.fleet.agents.len() {
-        stage.fleet.kill(number)?;
-        stage.fleet.start(number)?;
-        stage.wait_at(number, "the agent answers", |status| !status.stale).await?;
+async fn restart_agents(fixture: &mut TestFleet) -> Result<()> {
+    for number in 0..fixture.fleet.agents.len() {
+        fixture.fleet.kill(number)?;
+        fixture.fleet.start(number)?;
+        fixture.wait_at(number, "the agent answers", |status| !status.stale).await?;
     }
     Ok(())
 }
@@ -80,19 +80,19 @@ async fn restart_agents(stage: &mut Stage) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_front_is_blamed_instead_of_the_service() -> Result<()> {
     // With slow checks, a host can be out before the notice appears. The default `after` covers that too.
-    let (stage, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
+    let (fixture, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
     drop(fronts);
     let cause = format!("Caddy on h1 {SILENT} to web on h1");
     receiver.gets(&cause).await?;
     let down = receiver.gets("web is down").await?.text;
-    let status = says(&stage, "status", "DOWN").await?;
+    let status = wait_for_output(&fixture, "status", "DOWN").await?;
     eprintln!("{status}");
     for text in [down, status] {
         ensure!(text.contains(&cause) && text.contains(START_CADDY), "{text}");
         ensure!(!text.contains("deployinator logs") && !text.contains("deployinatord check"), "{text}");
     }
-    let _front = start_front(&stage, 0).await?;
-    recovers(&stage).await?;
+    let _front = start_front(&fixture, 0).await?;
+    recovers(&fixture).await?;
     receiver.gets("web is up again").await?;
     assert_eq!(alarms(&receiver), 1);
     Ok(())
@@ -100,7 +100,7 @@ async fn only_front_is_blamed_instead_of_the_service() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
-    let (mut stage, mut fronts, receiver) = serving(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
+    let (mut fixture, mut fronts, receiver) = serving(3, 2, SITE_FILE, FAST_CHECKS, "1s").await?;
     let traffic = Traffic::start(fronts[0].address);
     // This outlasts the time after which the leader sends a message, or ends a problem.
     let settle = async || {
@@ -108,23 +108,23 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
         traffic.flows().await
     };
     fronts[1].reload().await?;
-    restart_agents(&mut stage).await?;
+    restart_agents(&mut fixture).await?;
     settle().await?;
     assert_eq!(alarms(&receiver), 0);
 
     fronts.pop();
-    let status = says(&stage, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
+    let status = wait_for_output(&fixture, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
     ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
     ensure!(receiver.gets("Caddy on h2").await?.text.contains(START_CADDY));
-    restart_agents(&mut stage).await?;
+    restart_agents(&mut fixture).await?;
     settle().await?;
-    let spare = start_front(&stage, 1).await?;
-    recovers(&stage).await?;
+    let spare = start_front(&fixture, 1).await?;
+    recovers(&fixture).await?;
     settle().await?;
     assert_eq!(alarms(&receiver), 1);
 
     drop(spare);
-    stage.fleet.kill(1)?;
+    fixture.fleet.kill(1)?;
     receiver.gets("start h2, which is unreachable").await?;
     assert_eq!(alarms(&receiver), 2);
     traffic.none_failed(1).await
@@ -132,10 +132,10 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn own_balancer_is_named_by_its_address() -> Result<()> {
-    let (stage, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
+    let (fixture, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
     let cause = format!("the balancer at {} {SILENT}", fronts[0].address.ip());
     drop(fronts);
-    for text in [receiver.gets(&cause).await?.text, says(&stage, "status", &cause).await?] {
+    for text in [receiver.gets(&cause).await?.text, wait_for_output(&fixture, "status", &cause).await?] {
         ensure!(text.contains("balancer.from") && !text.to_lowercase().contains("caddy"), "{text}");
     }
     Ok(())
@@ -144,9 +144,9 @@ async fn own_balancer_is_named_by_its_address() -> Result<()> {
 for_setups!(rollouts_survive_a_dead_front: caddy_fleet, caddy_beside);
 async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
     let mut site = Site::start(setup).await?;
-    let survivor = start_front(&site.stage, 0).await?;
+    let survivor = start_front(&site.fixture, 0).await?;
     let doomed = std::mem::replace(&mut site.proxy, survivor);
-    let upstreams = upstreams::from_snippets(setup.proxy, &site.stage).await?;
+    let upstreams = upstreams::from_snippets(setup.proxy, &site.fixture).await?;
     let traffic = site.traffic();
     traffic.flows().await?;
     drop(doomed);
@@ -154,9 +154,9 @@ async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
 
     let mut rollout = site.push("it-returns", None).await?;
     rollout.until_phase(if setup.beside { HostPhase::Joining } else { HostPhase::Draining }).await?;
-    let address = spare_address(&site.stage, 1)?;
+    let address = spare_address(&site.fixture, 1)?;
     let _returned =
-        Proxy::start(setup.proxy, &site.stage.dir().join("returned"), address, &upstreams).await?;
+        Proxy::start(setup.proxy, &site.fixture.dir().join("returned"), address, &upstreams).await?;
     let returned_traffic = Traffic::start(address);
     ends_with(rollout, 0).await?;
     returned_traffic.flows().await?;

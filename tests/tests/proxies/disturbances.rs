@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use api::v1::HostPhase;
 use demo::{fleet::Agent, reaper, releases::Bad};
 use rustix::process::{Pid, Signal};
-use tests::{Stage, signal, web, within};
+use tests::{TestFleet, signal, web, poll_until};
 
 use crate::{
     proxy::Kind,
@@ -14,7 +14,8 @@ use crate::{
     traffic::Traffic,
 };
 
-/// Calls `disturb` with a host's number: once between rollouts, then in steps of a good and of a bad rollout. Returns the reasons of all failed requests.
+/// Calls `disturb` with a host's number: once between rollouts, then during a good and a bad rollout.
+/// Returns the reasons of all failed requests.
 async fn disturbed(
     mut site: Site,
     setup: Setup,
@@ -34,7 +35,7 @@ async fn disturbed(
     {
         let mut rollout = site.push(name, bad).await?;
         for phase in phases {
-            let number = site.stage.number(&rollout.until_phase(*phase).await?)?;
+            let number = site.fixture.number(&rollout.until_phase(*phase).await?)?;
             disturb(&mut site, &traffic, number).await?;
         }
         ends_with(rollout, code).await?;
@@ -48,9 +49,9 @@ fn none_failed(reasons: &[String]) -> Result<()> {
     Ok(())
 }
 
-async fn start_agent(stage: &mut Stage, number: usize) -> Result<()> {
-    stage.fleet.start(number)?;
-    stage
+async fn start_agent(fixture: &mut TestFleet, number: usize) -> Result<()> {
+    fixture.fleet.start(number)?;
+    fixture
         .wait_at(number, "the agent answers", |status| !status.stale && web(status).is_some())
         .await
         .map(drop)
@@ -59,25 +60,25 @@ async fn start_agent(stage: &mut Stage, number: usize) -> Result<()> {
 for_setups!(agent_is_killed: haproxy_fleet, caddy_beside, nginx_beside);
 async fn agent_is_killed(setup: Setup) -> Result<()> {
     let failures = disturbed(Site::start(setup).await?, setup, async |site, traffic, number| {
-        site.stage.fleet.kill(number)?;
+        site.fixture.fleet.kill(number)?;
         traffic.flows().await?;
-        start_agent(&mut site.stage, number).await
+        start_agent(&mut site.fixture, number).await
     });
     none_failed(&failures.await?)
 }
 
 for_setups!(agent_is_upgraded: haproxy_beside, caddy_fleet, nginx_beside);
 async fn agent_is_upgraded(setup: Setup) -> Result<()> {
-    let mut stage = Stage::headless(setup.hosts, "")?;
-    let bin = stage.dir().join("bin");
+    let mut fixture = TestFleet::headless(setup.hosts, "")?;
+    let bin = fixture.dir().join("bin");
     install_programs(&bin)?;
-    for agent in &mut stage.fleet.agents {
+    for agent in &mut fixture.fleet.agents {
         agent.program = Some(bin.join("deployinatord"));
     }
-    let failures = disturbed(Site::start_on(stage, setup).await?, setup, async |site, _, number| {
+    let failures = disturbed(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
         install_programs(&bin)?;
-        site.stage.fleet.stop(number).await?;
-        start_agent(&mut site.stage, number).await
+        site.fixture.fleet.stop(number).await?;
+        start_agent(&mut site.fixture, number).await
     });
     none_failed(&failures.await?)
 }
@@ -85,11 +86,11 @@ async fn agent_is_upgraded(setup: Setup) -> Result<()> {
 for_setups!(responder_is_killed: haproxy_beside, caddy_fleet);
 async fn responder_is_killed(setup: Setup) -> Result<()> {
     let failures = disturbed(Site::start(setup).await?, setup, async |site, _, number| {
-        let agent = &site.stage.fleet.agents[number];
+        let agent = &site.fixture.fleet.agents[number];
         let killed = responder_of(agent).context("no check responder runs")?;
         signal(killed, Signal::KILL)?;
         let is_replaced = async || responder_of(agent).filter(|pid| *pid != killed).map(drop);
-        within("the agent has started another check responder", is_replaced).await
+        poll_until("the agent has started another check responder", is_replaced).await
     });
     none_failed(&failures.await?)
 }

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
-use tests::{Files, PATIENCE, Stage, Web, answer_at, within};
+use tests::{Files, WAIT_TIMEOUT, TestFleet, Web, answer_at, poll_until};
 use tokio::{process::Child, sync::oneshot, time::timeout};
 
 use crate::{
@@ -34,7 +34,7 @@ struct Host {
     programs: Files,
     channel: Web,
     /// Supplies the folder and the address, and ends all processes. Its own agent is not started.
-    stage: Stage,
+    fixture: TestFleet,
 }
 
 struct User {
@@ -71,7 +71,7 @@ impl User {
 
     async fn run(&self, line: &str) -> Result<(i32, String)> {
         let mut command = tokio::process::Command::from(self.shell(&format!("{line} 2>&1")));
-        let output = timeout(PATIENCE * 3, command.kill_on_drop(true).output()).await;
+        let output = timeout(WAIT_TIMEOUT * 3, command.kill_on_drop(true).output()).await;
         let output = output.with_context(|| format!("waited until `{line}` ended"))??;
         Ok((
             output.status.code().context("an exit code")?,
@@ -82,8 +82,8 @@ impl User {
 
 impl Host {
     async fn start() -> Result<Self> {
-        let stage = Stage::headless(1, "")?;
-        let user = User { home: stage.dir().join("home"), ip: stage.fleet.agents[0].address.ip() };
+        let fixture = TestFleet::headless(1, "")?;
+        let user = User { home: fixture.dir().join("home"), ip: fixture.fleet.agents[0].address.ip() };
         let home = &user.home;
         let channel = Web::start().await?;
         install_programs(&home.join(".local/bin"))?;
@@ -94,27 +94,28 @@ impl Host {
         }
         if rustix::process::geteuid().is_root() {
             let owner = format!("{UNPRIVILEGED}:{UNPRIVILEGED}");
-            ensure!(Command::new("chown").args(["-R", &owner]).arg(stage.dir()).status()?.success());
+            ensure!(Command::new("chown").args(["-R", &owner]).arg(fixture.dir()).status()?.success());
         }
 
         let nginx = user.shell("nginx -p ~/nginx -c nginx.conf -g 'daemon off;'");
         let nginx = Proxy::spawn(Kind::Nginx, nginx, home, SocketAddr::new(user.ip, PROXY_PORT)).await?;
-        // The stage shows this log, and looks for panics in it.
-        let log = File::create(&stage.fleet.agents[0].log)?;
+        // The fixture shows this log, and looks for panics in it.
+        let log = File::create(&fixture.fleet.agents[0].log)?;
         let mut agent =
             tokio::process::Command::from(user.shell("deployinatord run --config ~/.config/deployinator"));
         let agent = agent.stdout(log.try_clone()?).stderr(log).kill_on_drop(true).spawn()?;
-        let host = Self { _agent: agent, nginx, user, programs: Files::start().await?, channel, stage };
+        let host = Self { _agent: agent, nginx, user, programs: Files::start().await?, channel, fixture };
 
         fs::write(host.user.home.join("policy.toml"), "soak = \"500ms\"\n")?;
         let is_set = async || {
             host.user.run("deployinator policy set policy.toml web").await.ok().filter(|it| it.0 == 0)
         };
-        within("the agent has accepted a policy", is_set).await?;
+        poll_until("the agent has accepted a policy", is_set).await?;
         Ok(host)
     }
 
-    /// Publishes a release as CI does, and returns the exit code of `watch` on the host. The release cannot start while `~/NAME.broken` exists.
+    /// Publishes a release as CI does, and returns the exit code of `watch` on the host.
+    /// The release cannot start while `~/NAME.broken` exists.
     async fn publish(&self, name: &str, failing_instance: Option<u16>) -> Result<i32> {
         let home = self.user.home.display();
         let ip = self.user.ip;
@@ -123,10 +124,10 @@ impl Host {
         if let Some(instance) = failing_instance {
             recipe.first += &format!("\n[ $DEPLOYINATOR_INSTANCE != {instance} ] || exit 1");
         }
-        let release = self.stage.release(&recipe)?;
+        let release = self.fixture.release(&recipe)?;
         // The user may have no access to the build's folder.
         let serve = Path::new(&release).join("bin/serve");
-        let program = self.stage.dir().join(format!("web-{name}"));
+        let program = self.fixture.dir().join(format!("web-{name}"));
         let built = Programs::find()?.service.display().to_string();
         fs::write(
             &program,
@@ -137,8 +138,8 @@ impl Host {
         let sha256 = String::from_utf8_lossy(sum.get(..64).context("a SHA-256")?);
         let before = self.rollout_count().await.context("read the history")?;
         let url = format!("{}#sha256={sha256}", self.programs.put(&program)?);
-        self.channel.say(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
-        within("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
+        self.channel.set_body(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
+        poll_until("the rollout has begun", async || self.rollout_count().await.filter(|now| before < *now))
             .await?;
         let (code, output) = self.user.run("deployinator watch web").await?;
         eprintln!("--- {name} ---\n{output}");
@@ -185,7 +186,7 @@ async fn fewest_serving(servers: PathBuf, ip: IpAddr, mut stop: oneshot::Receive
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_host_without_root_keeps_two_of_three_instances_serving() -> Result<()> {
+async fn rootless_host_keeps_two_instances_serving() -> Result<()> {
     let host = Host::start().await?;
     let servers = host.user.home.join(SERVERS);
     let ip = host.user.ip;

@@ -1,4 +1,5 @@
-//! Rollouts under load behind real HAProxy, Caddy and nginx. `cargo verify --only proxies` installs them and runs these tests.
+//! Rollouts under load behind real HAProxy, Caddy and nginx.
+//! `cargo verify --only proxies` installs them and runs these tests.
 //!
 //! The service dies at once on SIGTERM, and the clients never retry, so only a complete drain saves a request.
 

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::{Stage, done, ends_with, says, service_pids};
+use tests::{TestFleet, run_ok, expect_exit, wait_for_output, service_pids};
 
 use crate::{
     proxy::Kind,
@@ -23,36 +23,36 @@ async fn does_not_check(setup: Setup) -> Result<()> {
     halts_until_corrected(setup, upstreams::unchecked).await
 }
 
-async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) -> Result<()> {
+async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &TestFleet) -> String) -> Result<()> {
     let site = Site::start(setup).await?;
-    let stage = &site.stage;
-    let pids = || stage.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
+    let fixture = &site.fixture;
+    let pids = || fixture.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
     let before = pids();
-    site.proxy.reconfigure(&wrong(setup.proxy, stage)).await?;
+    site.proxy.reconfigure(&wrong(setup.proxy, fixture)).await?;
     let traffic = site.traffic();
-    let cause = format!("no balancer checks {}:{CHECK_PORT}", stage.fleet.agents[0].address.ip());
+    let cause = format!("no balancer checks {}:{CHECK_PORT}", fixture.fleet.agents[0].address.ip());
     traffic.flows().await?;
     // For a few seconds, a silent balancer may only have stalled.
-    says(stage, "status", &cause).await?;
+    wait_for_output(fixture, "status", &cause).await?;
 
-    let policy = stage.dir().join("policy.toml");
+    let policy = fixture.dir().join("policy.toml");
     fs::write(&policy, format!("{SOAK}[deadlines]\nstage = \"8s\"\n"))?;
     let push =
-        format!("push {} web --policy {} --wait", stage.release(&abrupt("good", None))?, policy.display());
-    let output = ends_with(stage, &[], 0, &push, (3, &cause)).await?;
-    ensure!(output.contains("deployinatord check"), "no way out in: {output}");
-    says(stage, "status", &cause).await?;
+        format!("push {} web --policy {} --wait", fixture.release(&abrupt("good", None))?, policy.display());
+    let output = expect_exit(fixture, &[], 0, &push, (3, &cause)).await?;
+    ensure!(output.contains("deployinatord check"), "no advice in: {output}");
+    wait_for_output(fixture, "status", &cause).await?;
     ensure!(pids() == before, "a host was stopped");
 
     // Caddy drops connections that arrive during its own reload, so none is sent meanwhile.
     traffic.none_failed(1).await?;
-    site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, stage).await?).await?;
+    site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, fixture).await?).await?;
     let traffic = site.traffic();
     traffic.flows().await?;
     // Hosts repeat a failed staging only after a pause, which is longer than the short deadline.
     fs::write(&policy, SOAK)?;
-    done(stage, &[0], &format!("policy set {} web", policy.display())).await?;
-    done(stage, &[0], "resume web").await?;
-    done(stage, &[0], "watch web").await?;
+    run_ok(fixture, &[0], &format!("policy set {} web", policy.display())).await?;
+    run_ok(fixture, &[0], "resume web").await?;
+    run_ok(fixture, &[0], "watch web").await?;
     traffic.none_failed(2).await
 }

@@ -3,7 +3,7 @@
 use std::{fs, net::SocketAddr, path::PathBuf};
 
 use anyhow::{Result, ensure};
-use tests::{Stage, within};
+use tests::{TestFleet, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -19,40 +19,40 @@ struct Nginx {
     proxy: Proxy,
     target: TcpListener,
     /// It runs no agent, but provides an address and ends nginx's workers.
-    stage: Stage,
+    fixture: TestFleet,
 }
 
 impl Nginx {
     async fn start() -> Result<Self> {
-        let stage = Stage::headless(1, "")?;
-        let address = stage.fleet.agents[0].address;
+        let fixture = TestFleet::headless(1, "")?;
+        let address = fixture.fleet.agents[0].address;
         let target = TcpListener::bind((address.ip(), 0)).await?;
-        let servers = stage.dir().join("web.servers");
+        let servers = fixture.dir().join("web.servers");
         fs::write(&servers, format!("server {} weight=2 down; # first\n", target.local_addr()?))?;
-        let proxy = Proxy::start(Kind::Nginx, stage.dir(), address, &format!("include {servers:?};")).await?;
-        let nginx = Self { proxy, target, stage };
-        within("nginx has started", async || nginx.call("check").await.ok().filter(|(code, _)| *code == 0))
+        let proxy = Proxy::start(Kind::Nginx, fixture.dir(), address, &format!("include {servers:?};")).await?;
+        let nginx = Self { proxy, target, fixture };
+        poll_until("nginx has started", async || nginx.call("check").await.ok().filter(|(code, _)| *code == 0))
             .await?;
         nginx.expect("join", 0, "").await?;
         Ok(nginx)
     }
 
     fn servers(&self) -> PathBuf {
-        self.stage.dir().join("web.servers")
+        self.fixture.dir().join("web.servers")
     }
 
     /// Edits the configuration, without a reload.
     fn replace(&self, old: &str, new: &str) -> Result<()> {
-        let path = Proxy::configuration_in(self.stage.dir());
+        let path = Proxy::configuration_in(self.fixture.dir());
         Ok(fs::write(&path, fs::read_to_string(&path)?.replace(old, new))?)
     }
 
     async fn call_for(&self, action: &str, target: SocketAddr) -> Result<(i32, String)> {
         let mut command = Command::new(SCRIPT);
         command.args(["~/web.servers", "~/nginx.pid", "nginx", "-c"]);
-        command.arg(Proxy::configuration_in(self.stage.dir())).arg(action);
+        command.arg(Proxy::configuration_in(self.fixture.dir())).arg(action);
         let output =
-            command.env("HOME", self.stage.dir()).env("DEPLOYINATOR_TARGET", target.to_string()).output();
+            command.env("HOME", self.fixture.dir()).env("DEPLOYINATOR_TARGET", target.to_string()).output();
         let output = output.await?;
         Ok((output.status.code().unwrap_or(-1), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
@@ -69,14 +69,14 @@ impl Nginx {
 
     /// Waits until nginx passes a request on to the target.
     async fn accept(&self) -> Result<TcpStream> {
-        let (mut connection, _) = tokio::time::timeout(tests::PATIENCE, self.target.accept()).await??;
+        let (mut connection, _) = tokio::time::timeout(tests::WAIT_TIMEOUT, self.target.accept()).await??;
         ensure!(connection.read(&mut [0; 4096]).await? > 0, "no request");
         Ok(connection)
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_target_drains_while_an_old_worker_can_still_send_it_a_request() -> Result<()> {
+async fn target_drains_until_old_workers_finish() -> Result<()> {
     let nginx = Nginx::start().await?;
     // nginx connects to the target only when it has the whole body.
     let mut client = TcpStream::connect(nginx.proxy.address).await?;
@@ -95,7 +95,7 @@ async fn a_target_drains_while_an_old_worker_can_still_send_it_a_request() -> Re
     client.read_to_string(&mut response).await?;
     assert!(response.ends_with("done"), "{response}");
     drop(client);
-    within("the drain ends", async || nginx.expect("health", 0, "absent").await.ok()).await
+    poll_until("the drain ends", async || nginx.expect("health", 0, "absent").await.ok()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,7 +116,7 @@ async fn concurrent_calls_lose_no_change() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_reload_restores_the_file() -> Result<()> {
+async fn failed_reload_restores_the_file() -> Result<()> {
     let nginx = Nginx::start().await?;
     let before = fs::read_to_string(nginx.servers())?;
     let include = format!("include {:?};", nginx.servers());
@@ -137,12 +137,12 @@ async fn a_failed_reload_restores_the_file() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_check_finds_another_name_for_the_target_and_a_wrong_pid_file() -> Result<()> {
+async fn check_detects_wrong_address_and_missing_pid_file() -> Result<()> {
     let nginx = Nginx::start().await?;
     let elsewhere = SocketAddr::new([127, 0, 0, 1].into(), nginx.target.local_addr()?.port());
-    let (code, said) = nginx.call_for("check", elsewhere).await?;
-    assert!(code == 78 && said.contains("change that line, or the service's address"), "{said}");
-    fs::remove_file(nginx.stage.dir().join("nginx.pid"))?;
+    let (code, output) = nginx.call_for("check", elsewhere).await?;
+    assert!(code == 78 && output.contains("change that line, or the service's address"), "{output}");
+    fs::remove_file(nginx.fixture.dir().join("nginx.pid"))?;
     nginx.expect("check", 78, "start nginx, or correct the path").await?;
     nginx.expect("leave", 1, "nginx is not running").await?;
     nginx.expect("health", 0, "unused nginx is not running").await

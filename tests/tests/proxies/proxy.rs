@@ -10,13 +10,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
-use tests::{signal, within};
+use tests::{signal, poll_until};
 use tokio::net::TcpStream;
 
 const CONFIGURATION: &str = "proxy.conf";
 const LOG: &str = "proxy.log";
 const LOG_LINES_SHOWN: usize = 40;
-const SIGNAL_AGAIN: Duration = Duration::from_secs(2);
+const RESIGNAL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -25,7 +25,7 @@ pub(crate) enum Kind {
     Nginx,
 }
 
-/// A running proxy. Its folder must be inside a stage, which ends the worker processes.
+/// A running proxy. Its folder must be inside a fixture's, which kills the worker processes.
 pub(crate) struct Proxy {
     kind: Kind,
     dir: PathBuf,
@@ -97,7 +97,7 @@ impl Proxy {
         let advice = || format!("start {kind:?}: `cargo verify --only proxies` installs it");
         let child = command.spawn().with_context(advice)?;
         let mut proxy = Self { kind, dir: dir.to_owned(), address, child };
-        let exit = within("the proxy listens", async || match proxy.child.try_wait().ok()? {
+        let exit = poll_until("the proxy listens", async || match proxy.child.try_wait().ok()? {
             Some(status) => Some(Some(status)),
             None => TcpStream::connect(address).await.ok().map(|_| None),
         });
@@ -138,13 +138,13 @@ impl Proxy {
         let mut sent: Option<Instant> = None;
         let has_reloaded = async || {
             // HAProxy ignores the signal for a moment after each reload.
-            if count() == before && sent.is_none_or(|sent| sent.elapsed() > SIGNAL_AGAIN) {
+            if count() == before && sent.is_none_or(|sent| sent.elapsed() > RESIGNAL_INTERVAL) {
                 signal(Pid::from_child(&self.child), reload).ok()?;
                 sent = Some(Instant::now());
             }
             (before < count()).then_some(())
         };
-        within("the proxy has reloaded", has_reloaded).await
+        poll_until("the proxy has reloaded", has_reloaded).await
     }
 
     fn log(&self) -> String {

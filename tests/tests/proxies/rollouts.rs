@@ -32,17 +32,18 @@ async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     Ok(())
 }
 
-/// The agent is configured with the faster balancer's interval. Its checks alone could end the drain while the slower one still sends requests.
+/// The agent is configured with the faster balancer's interval. That balancer's checks alone could end the drain
+/// while the slower one still sends requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_request_fails_behind_two_balancers_with_different_intervals() -> Result<()> {
+async fn drain_waits_for_the_slower_of_two_balancers() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
-    let stage = &site.stage;
+    let fixture = &site.fixture;
     let usual = format!("health_interval {INTERVAL_MS}ms");
-    let snippet = upstreams::from_snippets(Kind::Caddy, stage).await?;
+    let snippet = upstreams::from_snippets(Kind::Caddy, fixture).await?;
     ensure!(snippet.contains(&usual), "{snippet}");
     let slower = snippet.replace(&usual, "health_interval 2500ms");
     let second =
-        Proxy::start(Kind::Caddy, &stage.dir().join("second"), spare_address(stage, 2)?, &slower).await?;
+        Proxy::start(Kind::Caddy, &fixture.dir().join("second"), spare_address(fixture, 2)?, &slower).await?;
 
     let fast = site.traffic();
     let slow = Traffic::start(second.address);

@@ -13,7 +13,7 @@ use demo::{
     fleet::{BESIDE_PORT, Programs, SERVICE_PORT},
     releases::{Bad, Recipe},
 };
-use tests::{Follower, Stage, answer_at, policy, within};
+use tests::{Follower, TestFleet, answer_at, policy, poll_until};
 
 use crate::{
     proxy::{Kind, Proxy},
@@ -60,49 +60,49 @@ impl Setup {
 }
 
 pub(crate) struct Site {
-    // Dropped before the stage, which removes its log.
+    // Dropped before the fixture, which removes its log.
     pub(crate) proxy: Proxy,
-    pub(crate) stage: Stage,
+    pub(crate) fixture: TestFleet,
 }
 
 impl Site {
     /// With `balancer.kind = "check"`, or `"program"` for nginx.
     pub(crate) async fn start(setup: Setup) -> Result<Self> {
-        Self::start_on(Stage::headless(setup.hosts, "")?, setup).await
+        Self::start_on(TestFleet::headless(setup.hosts, "")?, setup).await
     }
 
-    /// The same, on a stage that is not started yet.
-    pub(crate) async fn start_on(stage: Stage, setup: Setup) -> Result<Self> {
+    /// Like [`Self::start`], with a fixture that is not started yet.
+    pub(crate) async fn start_on(fixture: TestFleet, setup: Setup) -> Result<Self> {
         if setup.beside {
-            add_to_service(&stage, &format!("beside = {BESIDE_PORT}"))?;
+            add_to_service(&fixture, &format!("beside = {BESIDE_PORT}"))?;
         }
         let upstreams = match setup.proxy {
-            Kind::Nginx => use_nginx_target(&stage)?,
+            Kind::Nginx => use_nginx_target(&fixture)?,
             kind => {
-                use_check(&stage)?;
-                upstreams::from_snippets(kind, &stage).await?
+                use_check(&fixture)?;
+                upstreams::from_snippets(kind, &fixture).await?
             }
         };
-        Self::launch(stage, setup.proxy, &upstreams).await
+        Self::launch(fixture, setup.proxy, &upstreams).await
     }
 
     /// Without a `balancer`: the proxy has to notice a restart by itself.
     pub(crate) async fn without_balancer(setup: Setup) -> Result<Self> {
-        let stage = Stage::headless(setup.hosts, "")?;
-        let upstreams = upstreams::checking_the_service(setup.proxy, &stage);
-        Self::launch(stage, setup.proxy, &upstreams).await
+        let fixture = TestFleet::headless(setup.hosts, "")?;
+        let upstreams = upstreams::checking_the_service(setup.proxy, &fixture);
+        Self::launch(fixture, setup.proxy, &upstreams).await
     }
 
-    async fn launch(stage: Stage, kind: Kind, upstreams: &str) -> Result<Self> {
-        let proxy = Proxy::start(kind, &proxy_dir(&stage), spare_address(&stage, 1)?, upstreams).await?;
-        let mut site = Self { proxy, stage };
-        site.stage.fleet.start_all()?;
-        site.stage.fleet.formed().await?;
+    async fn launch(fixture: TestFleet, kind: Kind, upstreams: &str) -> Result<Self> {
+        let proxy = Proxy::start(kind, &proxy_dir(&fixture), spare_address(&fixture, 1)?, upstreams).await?;
+        let mut site = Self { proxy, fixture };
+        site.fixture.fleet.start_all()?;
+        site.fixture.fleet.formed().await?;
         site.roll_out("first").await?;
         let address = site.proxy.address;
         let is_served =
             async || answer_at(address.ip(), address.port()).await.ok().filter(|it| it.contains("dir-"));
-        within("the proxy reaches the service", is_served).await?;
+        poll_until("the proxy reaches the service", is_served).await?;
         Ok(site)
     }
 
@@ -114,8 +114,8 @@ impl Site {
         // A release that stays unhealthy takes this long to fail.
         let healthy_deadline_ms = Some(if bad.is_some() { 6_000 } else { 30_000 });
         let policy = v1::Policy { healthy_deadline_ms, ..policy() };
-        let push = self.stage.push(&self.stage.release(&abrupt(name, bad))?, policy).await?;
-        Ok(self.stage.watch(&push))
+        let push = self.fixture.push(&self.fixture.release(&abrupt(name, bad))?, policy).await?;
+        Ok(self.fixture.watch(&push))
     }
 
     pub(crate) async fn roll_out(&self, name: &str) -> Result<()> {
@@ -139,9 +139,9 @@ pub(crate) fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
     Recipe { bad, migrates: false, first: "export DEMO_DIE_ON_TERM=1".to_owned(), ..Recipe::good(name) }
 }
 
-/// An address in the stage's own loopback network. Hosts are numbered from 11.
-pub(crate) fn spare_address(stage: &Stage, number: u8) -> Result<SocketAddr> {
-    let IpAddr::V4(host) = stage.fleet.agents[0].address.ip() else { anyhow::bail!("a stage uses IPv4") };
+/// An address in the fixture's own loopback network. Hosts are numbered from 11.
+pub(crate) fn spare_address(fixture: &TestFleet, number: u8) -> Result<SocketAddr> {
+    let IpAddr::V4(host) = fixture.fleet.agents[0].address.ip() else { anyhow::bail!("a test fleet uses IPv4") };
     let [first, second, third, _] = host.octets();
     Ok((Ipv4Addr::new(first, second, third, number), PROXY_PORT).into())
 }
@@ -159,36 +159,36 @@ pub(crate) fn install(programs: &[&Path], folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn proxy_dir(stage: &Stage) -> PathBuf {
-    stage.dir().join("proxy")
+fn proxy_dir(fixture: &TestFleet) -> PathBuf {
+    fixture.dir().join("proxy")
 }
 
-fn use_check(stage: &Stage) -> Result<()> {
+fn use_check(fixture: &TestFleet) -> Result<()> {
     let settings =
         format!("port = {CHECK_PORT}, interval = \"{INTERVAL_MS}ms\", fall = 2, rise = 2, drain = \"3s\"");
-    add_to_service(stage, &format!("balancer = {{ kind = \"check\", {settings} }}"))
+    add_to_service(fixture, &format!("balancer = {{ kind = \"check\", {settings} }}"))
 }
 
-/// Sets up the shipped script for the stage's only host, and returns the content of nginx's `upstream` block.
-fn use_nginx_target(stage: &Stage) -> Result<String> {
-    let dir = proxy_dir(stage);
+/// Sets up the shipped script for the fixture's only host, and returns the content of nginx's `upstream` block.
+fn use_nginx_target(fixture: &TestFleet) -> Result<String> {
+    let dir = proxy_dir(fixture);
     let servers = dir.join("web.servers");
     let pid = dir.join("nginx.pid");
     let configuration = Proxy::configuration_in(&dir);
     fs::create_dir_all(&dir)?;
-    let ip = stage.fleet.agents[0].address.ip();
+    let ip = fixture.fleet.agents[0].address.ip();
     fs::write(&servers, format!("server {ip}:{SERVICE_PORT} max_fails=0 down;\n"))?;
     let command = serde_json::json!([NGINX_TARGET, servers, pid, "nginx", "-c", configuration]);
     add_to_service(
-        stage,
+        fixture,
         &format!("balancer = {{ kind = \"program\", command = {command}, timeout = \"20s\" }}"),
     )?;
     Ok(format!("include {};", servers.display()))
 }
 
-fn add_to_service(stage: &Stage, line: &str) -> Result<()> {
+fn add_to_service(fixture: &TestFleet, line: &str) -> Result<()> {
     const HEADER: &str = "[service.web]\n";
-    for agent in &stage.fleet.agents {
+    for agent in &fixture.fleet.agents {
         let text = fs::read_to_string(&agent.config)?;
         fs::write(&agent.config, text.replace(HEADER, &format!("{HEADER}{line}\n")))?;
     }

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use anyhow::{Result, ensure};
 use demo::load::{Load, LoadOptions, Totals};
-use tests::{THINK, within};
+use tests::{THINK_TIME, poll_until};
 
 const LONG_WORKERS: usize = 6;
 /// A worker needs at least 2 s for these, which is longer than any proxy here takes to mark a server down.
@@ -16,11 +16,12 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// Each request has its own connection. A proxy closes idle connections when it reloads, and a client that reuses one at that moment must retry.
+    /// Each request has its own connection. A proxy closes idle connections when it reloads, and a client that
+    /// reuses one at that moment must retry.
     pub(crate) fn start(target: SocketAddr) -> Self {
         let options = LoadOptions {
             short_workers: 0,
-            think: THINK,
+            think: THINK_TIME,
             keep: Some(Duration::ZERO),
             ..LoadOptions::new(target)
         };
@@ -34,7 +35,7 @@ impl Traffic {
     pub(crate) async fn flows(&self) -> Result<()> {
         let ended = || self.long.snapshot().long_requests;
         let goal = ended() + u64::try_from(LONG_WORKERS * LONG_REQUESTS_PER_WAIT)?;
-        within("more long requests have ended", async || (goal <= ended()).then_some(())).await
+        poll_until("more long requests have ended", async || (ended() >= goal).then_some(())).await
     }
 
     pub(crate) fn failed(&self) -> u64 {

@@ -2,18 +2,18 @@
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::SERVICE_PORT;
-use tests::{OneDaemon, Stage};
+use tests::{AgentCommand, TestFleet};
 
 use crate::{proxy::Kind, site::INTERVAL_MS};
 
 /// Merges the snippets that `deployinatord check` prints on each host, as a user would.
-pub(crate) async fn from_snippets(kind: Kind, stage: &Stage) -> Result<String> {
+pub(crate) async fn from_snippets(kind: Kind, fixture: &TestFleet) -> Result<String> {
     let mut snippets = Vec::new();
-    for agent in &stage.fleet.agents {
-        let checked = OneDaemon::new(stage.agent_program(), &agent.config).checks().await?;
-        ensure!(checked.code == 0, "{}", checked.said);
+    for agent in &fixture.fleet.agents {
+        let checked = AgentCommand::new(fixture.agent_program(), &agent.config).check().await?;
+        ensure!(checked.code == 0, "{}", checked.output);
         snippets
-            .push(snippet(kind, &checked.said).with_context(|| format!("no snippet in:\n{}", checked.said))?);
+            .push(snippet(kind, &checked.output).with_context(|| format!("no snippet in:\n{}", checked.output))?);
     }
     let mut merged = snippets.remove(0);
     for line in snippets.iter().flatten() {
@@ -35,7 +35,7 @@ fn snippet(kind: Kind, output: &str) -> Option<Vec<String>> {
 }
 
 /// The usual set-up without a `balancer`: checks on the service's own port, and retries of failed connections.
-pub(crate) fn checking_the_service(kind: Kind, stage: &Stage) -> String {
+pub(crate) fn checking_the_service(kind: Kind, fixture: &TestFleet) -> String {
     let options = match kind {
         Kind::Haproxy => format!(
             "option redispatch 1\noption httpchk GET /healthz\ntimeout check 3s\ndefault-server check inter {INTERVAL_MS}ms"
@@ -43,16 +43,16 @@ pub(crate) fn checking_the_service(kind: Kind, stage: &Stage) -> String {
         Kind::Caddy => format!("health_uri /healthz\nhealth_interval {INTERVAL_MS}ms\nlb_try_duration 5s"),
         Kind::Nginx => String::new(),
     };
-    listing(kind, stage, &options)
+    listing(kind, fixture, &options)
 }
 
 /// Only the hosts' addresses.
-pub(crate) fn unchecked(kind: Kind, stage: &Stage) -> String {
-    listing(kind, stage, "")
+pub(crate) fn unchecked(kind: Kind, fixture: &TestFleet) -> String {
+    listing(kind, fixture, "")
 }
 
-fn listing(kind: Kind, stage: &Stage, options: &str) -> String {
-    let servers = stage.fleet.agents.iter().map(|agent| {
+fn listing(kind: Kind, fixture: &TestFleet, options: &str) -> String {
+    let servers = fixture.fleet.agents.iter().map(|agent| {
         let address = format!("{}:{SERVICE_PORT}", agent.address.ip());
         match kind {
             Kind::Haproxy => format!("server {} {address}\n", agent.host),

@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
-use tests::{Stage, done, ends_with, says};
+use tests::{TestFleet, run_ok, expect_exit, wait_for_output};
 
 /// Commits all files, and returns the abbreviated hash.
 fn commit(checkout: &str) -> Result<String> {
@@ -22,36 +22,36 @@ fn commit(checkout: &str) -> Result<String> {
 }
 
 /// Runs a command outside CI, and returns the commit that `status` then shows.
-async fn commit_after(stage: &Stage, command: &str) -> Result<Option<String>> {
+async fn commit_after(fixture: &TestFleet, command: &str) -> Result<Option<String>> {
     let outside_ci =
         ["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"].map(|name| (name.into(), String::new()));
-    ends_with(stage, &outside_ci, 0, &format!("{command} --service web --wait"), (0, "")).await?;
-    let status = done(stage, &[0], "status").await?;
+    expect_exit(fixture, &outside_ci, 0, &format!("{command} --service web --wait"), (0, "")).await?;
+    let status = run_ok(fixture, &[0], "status").await?;
     Ok(status.lines().find_map(|line| line.strip_prefix("  commit: ")).map(str::to_owned))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commit_follows_the_live_release() -> Result<()> {
-    let stage = Stage::formed(1).await?;
-    says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
-    stage.set_policy("").await?;
-    let checkout = stage.release(&Recipe::good("one"))?;
+async fn commit_follows_the_live_release() -> Result<()> {
+    let fixture = TestFleet::formed(1).await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    fixture.set_policy("").await?;
+    let checkout = fixture.release(&Recipe::good("one"))?;
     let push = format!("push {checkout} --exclude .git");
     let first = commit(&checkout)?;
-    assert_eq!(commit_after(&stage, &push).await?.as_ref(), Some(&first));
+    assert_eq!(commit_after(&fixture, &push).await?.as_ref(), Some(&first));
 
     fs::write(Path::new(&checkout).join("new"), "")?;
-    assert_eq!(commit_after(&stage, &push).await?, Some(format!("{first} with uncommitted changes")));
+    assert_eq!(commit_after(&fixture, &push).await?, Some(format!("{first} with uncommitted changes")));
     let second = commit(&checkout)?;
-    let secrets = stage.dir().join("secrets.env");
+    let secrets = fixture.dir().join("secrets.env");
     fs::write(&secrets, "KEY=a-long-value\n")?;
     for command in [&push, "restart", &format!("secrets import {}", secrets.display())] {
-        assert_eq!(commit_after(&stage, command).await?.as_ref(), Some(&second), "{command}");
+        assert_eq!(commit_after(&fixture, command).await?.as_ref(), Some(&second), "{command}");
     }
-    done(&stage, &[0], &format!("watch web --release {second} --timeout 30s")).await?;
-    assert_eq!(commit_after(&stage, &format!("rollback --to {first}")).await?, Some(first));
+    run_ok(&fixture, &[0], &format!("watch web --release {second} --timeout 30s")).await?;
+    assert_eq!(commit_after(&fixture, &format!("rollback --to {first}")).await?, Some(first));
 
-    let unversioned = stage.release(&Recipe::good("two"))?;
-    assert_eq!(commit_after(&stage, &format!("push {unversioned}")).await?, None);
+    let unversioned = fixture.release(&Recipe::good("two"))?;
+    assert_eq!(commit_after(&fixture, &format!("push {unversioned}")).await?, None);
     Ok(())
 }

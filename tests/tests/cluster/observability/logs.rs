@@ -1,10 +1,10 @@
-//! What programs wrote, from the hosts' files to the screen: labels, rollouts, lost agents, hosts that say nothing, slow readers.
+//! `deployinator logs`: labels, rollouts, lost agents, unresponsive hosts and slow readers.
 
 mod times;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    process::{Output as Ended, Stdio},
+    process::{Output as ProcessOutput, Stdio},
 };
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,27 +12,26 @@ use api::v1;
 use demo::releases::{Bad, Recipe};
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::{Output, PATIENCE, Stage, client, policy, within};
+use tests::{Output, WAIT_TIMEOUT, TestFleet, client, policy, poll_until};
 use tokio::time::timeout;
 
-/// What the command line did.
 #[derive(Debug)]
-struct Ran {
+struct CliResult {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-async fn run(stage: &Stage, arguments: &[&str]) -> Result<Ran> {
-    let mut command = tokio::process::Command::from(stage.fleet.cli());
+async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
+    let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(["logs", "--service", "web"]).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = timeout(PATIENCE, command.output()).await.context("waited until `logs` ended")?;
-    let Ended { status, stdout, stderr } = ended?;
+    let ended = timeout(WAIT_TIMEOUT, command.output()).await.context("waited until `logs` ended")?;
+    let ProcessOutput { status, stdout, stderr } = ended?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Ok(Ran { code: status.code(), out: text(stdout), err: text(stderr) })
+    Ok(CliResult { code: status.code(), out: text(stdout), err: text(stderr) })
 }
 
-/// A service that writes "tick 1", "tick 2", … beside what it does.
+/// A service that also writes "tick 1", "tick 2", and so on.
 fn ticking(name: &str) -> Recipe {
     let first = "(i=0; while :; do i=$((i + 1)); echo \"tick $i\"; sleep 0.02; done) &".to_owned();
     Recipe { first, ..Recipe::good(name) }
@@ -51,28 +50,28 @@ fn tick(item: &Value) -> Option<u64> {
     item["text"].as_str()?.strip_prefix("tick ")?.parse().ok()
 }
 
-/// The ticks of each host and attempt, which must follow each other without a gap and without one that comes twice.
+/// Groups ticks by host and attempt. Fails on a gap or a duplicate.
 fn ticks(seen: &[Value]) -> Result<BTreeMap<(String, u64), Vec<u64>>> {
     let mut ticks: BTreeMap<_, Vec<u64>> = BTreeMap::new();
     for item in seen.iter().filter(|item| is_line(item)) {
         let Some(tick) = tick(item) else { continue };
         let host = item["host"].as_str();
         let attempt = item["attempt"].as_u64();
-        let of = (host.context("a host")?.to_owned(), attempt.context("an attempt")?);
-        let before = ticks.entry(of.clone()).or_default();
-        ensure!(before.last().is_none_or(|last| last + 1 == tick), "{of:?}: {tick} after {before:?}");
+        let key = (host.context("a host")?.to_owned(), attempt.context("an attempt")?);
+        let before = ticks.entry(key.clone()).or_default();
+        ensure!(before.last().is_none_or(|last| last + 1 == tick), "{key:?}: {tick} after {before:?}");
         before.push(tick);
     }
     Ok(ticks)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lines_of_all_hosts_come_together_and_are_labelled() -> Result<()> {
-    let (stage, first) = Stage::serving(3).await?;
+async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
+    let (fixture, first) = TestFleet::serving(3).await?;
     let release = first.release.context("a release")?.id;
-    let ran = run(&stage, &["--output", "json"]).await?;
-    assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""), "{ran:#?}");
-    let items: Vec<Value> = ran.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+    let result = run(&fixture, &["--output", "json"]).await?;
+    assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{result:#?}");
+    let items: Vec<Value> = result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     assert!(items.iter().all(is_line), "{items:#?}");
     assert!(items.iter().all(|item| item["at_ms"].is_u64()), "{items:#?}");
     let migrated: Vec<&Value> = items.iter().filter(|item| item["stream"] == "migrate").collect();
@@ -87,33 +86,33 @@ async fn lines_of_all_hosts_come_together_and_are_labelled() -> Result<()> {
     }
 
     let short = &release[..12];
-    let ran = run(&stage, &[]).await?;
+    let result = run(&fixture, &[]).await?;
     for host in ["h1", "h2", "h3"] {
         let label = format!("web {host} {short} #");
-        assert!(ran.out.lines().any(|line| line.starts_with(&label)), "{label:?} in {ran:#?}");
+        assert!(result.out.lines().any(|line| line.starts_with(&label)), "{label:?} in {result:#?}");
     }
     let only = |out: &str| out.lines().map(|line| line[4..6].to_owned()).collect::<BTreeSet<_>>();
-    let ran = run(&stage, &["--host", "h2", "--host", "h3", "--tail", "1"]).await?;
-    assert_eq!((only(&ran.out), ran.out.lines().count()), (["h2".into(), "h3".into()].into(), 2), "{ran:#?}");
-    let ran = run(&stage, &["--migration"]).await?;
-    assert!(ran.out.lines().count() == 1 && ran.out.contains(" migrate "), "{ran:#?}");
-    let ran = run(&stage, &["--release", short]).await?;
-    assert!(ran.out.contains("h1") && ran.out.contains("h3"), "{ran:#?}");
-    let ran = run(&stage, &["--release", "dir-none"]).await?;
-    assert!(ran.code == Some(0) && ran.out.is_empty() && ran.err.contains("no log lines"), "{ran:#?}");
-    let ran = run(&stage, &["--host", "h9"]).await?;
-    assert!(ran.code == Some(5) && ran.err.contains("h9"), "{ran:#?}");
+    let result = run(&fixture, &["--host", "h2", "--host", "h3", "--tail", "1"]).await?;
+    assert_eq!((only(&result.out), result.out.lines().count()), (["h2".into(), "h3".into()].into(), 2), "{result:#?}");
+    let result = run(&fixture, &["--migration"]).await?;
+    assert!(result.out.lines().count() == 1 && result.out.contains(" migrate "), "{result:#?}");
+    let result = run(&fixture, &["--release", short]).await?;
+    assert!(result.out.contains("h1") && result.out.contains("h3"), "{result:#?}");
+    let result = run(&fixture, &["--release", "dir-none"]).await?;
+    assert!(result.code == Some(0) && result.out.is_empty() && result.err.contains("no log lines"), "{result:#?}");
+    let result = run(&fixture, &["--host", "h9"]).await?;
+    assert!(result.code == Some(5) && result.err.contains("h9"), "{result:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn whoever_follows_sees_new_releases_and_what_was_brought_back() -> Result<()> {
-    let (stage, first) = Stage::serving(3).await?;
+async fn follow_shows_new_and_restored_releases() -> Result<()> {
+    let (fixture, first) = TestFleet::serving(3).await?;
     let old = first.release.context("a release")?.id;
-    let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push(&source, policy()).await?;
+    let mut logs = Output::start(&fixture, &["logs", "-f", "--service", "web"])?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push(&source, policy()).await?;
     let new = push.release.clone().context("a release")?.id;
     for host in ["h1", "h2", "h3"] {
         let serves = |item: &Value| {
@@ -121,53 +120,53 @@ async fn whoever_follows_sees_new_releases_and_what_was_brought_back() -> Result
         };
         logs.until(&format!("{host} served the new release"), serves).await?;
     }
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     let stopped = |item: &Value| {
         item["release"] == old.as_str() && item["text"].as_str().is_some_and(|text| text.ends_with(" stops"))
     };
     assert_eq!(logs.seen.iter().filter(|item| stopped(item)).count(), 3, "{:#?}", logs.seen);
     assert!(logs.seen.iter().all(|item| item["restored"] == false), "{:#?}", logs.seen);
 
-    let bad = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
-    let push = stage.push(&bad, policy()).await?;
+    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
+    let push = fixture.push(&bad, policy()).await?;
     let bad = push.release.clone().context("a release")?.id;
-    let failed = logs.until("the bad release said why", |item| {
+    let failed = logs.until("the bad release logged its error", |item| {
         item["text"].as_str().is_some_and(|text| text.contains("was built to exit"))
     });
     let failed = failed.await?;
     assert_eq!((&failed["release"], &failed["restored"]), (&bad.as_str().into(), &false.into()));
-    let restored = logs.until("a release was brought back", |item| item["restored"] == true).await?;
+    let restored = logs.until("a release was restored", |item| item["restored"] == true).await?;
     assert_eq!((&restored["release"], &restored["host"]), (&new.as_str().into(), &failed["host"]));
     assert_eq!(restored["fence"], failed["fence"], "under the grant that had started the bad one");
     assert!(failed["attempt"].as_u64() < restored["attempt"].as_u64());
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 1);
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 1);
     let host = restored["host"].as_str().context("a host")?;
-    let ran = run(&stage, &["--host", host]).await?;
-    assert!(ran.out.lines().any(|line| line.contains(" restored │ ")), "{ran:#?}");
+    let result = run(&fixture, &["--host", host]).await?;
+    assert!(result.out.lines().any(|line| line.contains(" restored │ ")), "{result:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_reader_goes_on_at_another_agent_and_sees_no_line_twice() -> Result<()> {
-    let (mut stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
-    let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
+async fn follow_fails_over_without_duplicate_lines() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving_recipe(3, &ticking("release-1")).await?;
+    let mut logs = Output::start(&fixture, &["logs", "-f", "--service", "web"])?;
     for host in ["h1", "h2", "h3"] {
         logs.until(&format!("{host} ticked"), |item| of_host(item, host) && tick(item).is_some()).await?;
     }
     // The agent that is asked first is the one that answers.
-    stage.fleet.kill(0)?;
-    logs.until("it said that it lost its agent", |item| item["item"] == "lost").await?;
+    fixture.fleet.kill(0)?;
+    logs.until("the lost agent is reported", |item| item["item"] == "lost").await?;
     let away = |item: &Value| item["item"] == "host" && of_host(item, "h1") && item["reached"] == false;
-    let away = logs.until("it said that h1 is away", away).await?;
+    let away = logs.until("h1 is reported as away", away).await?;
     assert!(away["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{away:#?}");
     for host in ["h2", "h3"] {
-        logs.until(&format!("{host} ticked on"), |item| of_host(item, host) && tick(item).is_some()).await?;
+        logs.until(&format!("{host} ticked again"), |item| of_host(item, host) && tick(item).is_some()).await?;
     }
-    stage.fleet.start(0)?;
+    fixture.fleet.start(0)?;
     let back = |item: &Value| item["item"] == "host" && of_host(item, "h1") && item["reached"] == true;
-    logs.until("it said that h1 is back", back).await?;
-    logs.until("h1 ticked on", |item| of_host(item, "h1") && tick(item).is_some()).await?;
+    logs.until("h1 is reported as back", back).await?;
+    logs.until("h1 ticked again", |item| of_host(item, "h1") && tick(item).is_some()).await?;
     assert_eq!(ticks(&logs.seen)?.len(), 3, "each host has one attempt");
     assert!(logs.seen.iter().all(|item| item["item"] != "gap"), "{:#?}", logs.seen);
     Ok(())
@@ -175,48 +174,48 @@ async fn a_reader_goes_on_at_another_agent_and_sees_no_line_twice() -> Result<()
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_that_says_nothing_is_named_and_the_others_go_on() -> Result<()> {
-    let (stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
-    let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
+async fn frozen_host_is_reported_and_others_continue() -> Result<()> {
+    let (fixture, _) = TestFleet::serving_recipe(3, &ticking("release-1")).await?;
+    let mut logs = Output::start(&fixture, &["logs", "-f", "--service", "web"])?;
     logs.until("h3 ticked", |item| of_host(item, "h3") && tick(item).is_some()).await?;
-    stage.fleet.signal(2, Signal::STOP)?;
+    fixture.fleet.signal(2, Signal::STOP)?;
     let frozen = async {
         let away = |item: &Value| item["item"] == "host" && of_host(item, "h3") && item["reached"] == false;
-        logs.until("it said that h3 is away", away).await?;
+        logs.until("h3 is reported as away", away).await?;
         for host in ["h1", "h2"] {
-            logs.until(&format!("{host} ticked on"), |item| of_host(item, host) && tick(item).is_some())
+            logs.until(&format!("{host} ticked again"), |item| of_host(item, host) && tick(item).is_some())
                 .await?;
         }
-        run(&stage, &["--tail", "2"]).await
+        run(&fixture, &["--tail", "2"]).await
     };
-    let ran = frozen.await;
-    stage.fleet.signal(2, Signal::CONT)?;
-    let ran = ran?;
-    assert_eq!(ran.code, Some(69), "a part is not all: {ran:#?}");
-    assert!(ran.err.contains("h3: unreachable, "), "{ran:#?}");
-    assert_eq!(ran.out.lines().count(), 4, "two lines of each of the others: {ran:#?}");
+    let result = frozen.await;
+    fixture.fleet.signal(2, Signal::CONT)?;
+    let result = result?;
+    assert_eq!(result.code, Some(69), "partial output should fail: {result:#?}");
+    assert!(result.err.contains("h3: unreachable, "), "{result:#?}");
+    assert_eq!(result.out.lines().count(), 4, "two lines of each of the others: {result:#?}");
     let back = |item: &Value| item["item"] == "host" && of_host(item, "h3") && item["reached"] == true;
-    logs.until("it said that h3 is back", back).await?;
-    logs.until("h3 ticked on", |item| of_host(item, "h3") && tick(item).is_some()).await?;
+    logs.until("h3 is reported as back", back).await?;
+    logs.until("h3 ticked again", |item| of_host(item, "h3") && tick(item).is_some()).await?;
     assert_eq!(ticks(&logs.seen)?.len(), 3);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_that_joins_is_followed_and_a_follower_shows_all_hosts() -> Result<()> {
-    let (mut stage, _) = Stage::serving(1).await?;
-    let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
+async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(1).await?;
+    let mut logs = Output::start(&fixture, &["logs", "-f", "--service", "web"])?;
     logs.until("h1 was seen", |item| of_host(item, "h1")).await?;
-    let joiner = stage.fleet.add()?;
-    stage.fleet.start(joiner)?;
-    let name = stage.fleet.agents[joiner].host.clone();
+    let joiner = fixture.fleet.add()?;
+    fixture.fleet.start(joiner)?;
+    let name = fixture.fleet.agents[joiner].host.clone();
     logs.until("the joiner's lines came", |item| is_line(item) && of_host(item, &name)).await?;
-    // Of two hosts one votes, and the other one knows the fleet by hearsay.
-    let address = stage.fleet.agents[joiner].address.to_string();
-    let shown = within("the joiner shows all hosts", async || {
-        let ran = run(&stage, &["--agent", &address]).await.ok()?;
-        (ran.code == Some(0) && ran.out.contains("web h1 ") && ran.out.contains(&format!("web {name} ")))
+    // Only one of two hosts votes. The other learns the host list from it.
+    let address = fixture.fleet.agents[joiner].address.to_string();
+    let shown = poll_until("the joiner shows all hosts", async || {
+        let result = run(&fixture, &["--agent", &address]).await.ok()?;
+        (result.code == Some(0) && result.out.contains("web h1 ") && result.out.contains(&format!("web {name} ")))
             .then_some(())
     });
     shown.await
@@ -225,13 +224,13 @@ async fn a_host_that_joins_is_followed_and_a_follower_shows_all_hosts() -> Resul
 /// Resident memory of a process, in bytes.
 fn resident(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("its resident memory")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("a VmRSS line")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }
 
-/// How much the service has written on a host, whether it is still there or not.
-fn written(stage: &Stage, number: usize) -> Result<u64> {
-    let logs = stage.fleet.agents[number].state.join("services/web/logs");
+/// The bytes that the service has logged on a host, including discarded ones.
+fn written(fixture: &TestFleet, number: usize) -> Result<u64> {
+    let logs = fixture.fleet.agents[number].state.join("services/web/logs");
     let mut bytes = 0;
     for entry in std::fs::read_dir(logs)? {
         bytes += entry?.metadata()?.len();
@@ -239,37 +238,37 @@ fn written(stage: &Stage, number: usize) -> Result<u64> {
     Ok(bytes)
 }
 
-/// A fleet that runs this release, and says more about its service.
-async fn configured(hosts: usize, service: &str, recipe: &Recipe) -> Result<Stage> {
-    let mut stage = Stage::set(hosts).await?;
-    for agent in &stage.fleet.agents {
+/// Starts a fleet that runs this release, with extra service settings.
+async fn configured(hosts: usize, service: &str, recipe: &Recipe) -> Result<TestFleet> {
+    let mut fixture = TestFleet::new(hosts).await?;
+    for agent in &fixture.fleet.agents {
         let text = std::fs::read_to_string(&agent.config)?;
         let more = text.replace("[service.web]", &format!("[service.web]\n{service}"));
         ensure!(text != more, "no section of the service in {text}");
         std::fs::write(&agent.config, more)?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let source = stage.release(recipe)?;
-    let push = stage.push(&source, policy()).await?;
-    let ended = stage.watch(&push).ended().await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let source = fixture.release(recipe)?;
+    let push = fixture.push(&source, policy()).await?;
+    let ended = fixture.watch(&push).ended().await?;
     ensure!(ended.exit_code == 0, "release 1 ended with {ended:#?}");
-    Ok(stage)
+    Ok(fixture)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn instances_of_a_host_are_told_apart() -> Result<()> {
-    let stage = configured(1, "instances = 2", &Recipe::good("release-1")).await?;
-    let ran = run(&stage, &["--tail", "1"]).await?;
-    let mut labels: Vec<&str> = ran.out.lines().filter_map(|line| line.split(' ').nth(1)).collect();
+async fn instances_have_distinct_labels() -> Result<()> {
+    let fixture = configured(1, "instances = 2", &Recipe::good("release-1")).await?;
+    let result = run(&fixture, &["--tail", "1"]).await?;
+    let mut labels: Vec<&str> = result.out.lines().filter_map(|line| line.split(' ').nth(1)).collect();
     labels.sort_unstable();
-    assert_eq!((ran.code, labels), (Some(0), vec!["h1/0", "h1/1"]), "{ran:#?}");
+    assert_eq!((result.code, labels), (Some(0), vec!["h1/0", "h1/1"]), "{result:#?}");
     Ok(())
 }
 
 /// A fleet whose service writes two megabytes a second, of which one is kept.
-async fn chattering() -> Result<Stage> {
+async fn noisy_fleet() -> Result<TestFleet> {
     let first = "(i=0; while :; do i=$((i + 1)); echo \"tick $i\"; yes \"$(printf '%01000d' 0)\" | head -n 200; \
                  sleep 0.1; done) &";
     let recipe = Recipe { first: first.to_owned(), ..Recipe::good("release-1") };
@@ -278,28 +277,28 @@ async fn chattering() -> Result<Stage> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines() -> Result<()> {
-    let stage = chattering().await?;
+async fn stalled_reader_is_bounded_and_blocks_no_other() -> Result<()> {
+    let fixture = noisy_fleet().await?;
     let request =
         v1::LogsRequest { service: "web".into(), tail_lines: 10, follow: true, ..Default::default() };
-    let agent = &stage.fleet.agents[0];
+    let agent = &fixture.fleet.agents[0];
     let mut slow = client(agent.address).await?.logs(request).await?.into_inner();
     ensure!(slow.message().await?.is_some(), "a first message");
     let pid = agent.pid().context("the agent's pid")?;
     let wrote = async |bytes: u64| {
-        let before = written(&stage, 1)?;
+        let before = written(&fixture, 1)?;
         let what = format!("h2 wrote {bytes} bytes more");
-        within(&what, async || written(&stage, 1).ok().filter(|now| before + bytes <= *now)).await
+        poll_until(&what, async || written(&fixture, 1).ok().filter(|now| before + bytes <= *now)).await
     };
-    // What a stream takes at the most, it takes soon.
+    // Let the stream's buffers fill before measuring.
     wrote(4 << 20).await?;
     let before = resident(pid)?;
 
     let mut other =
-        Output::start(&stage, &["logs", "-f", "--service", "web", "--host", "h2", "--tail", "0"])?;
+        Output::start(&fixture, &["logs", "-f", "--service", "web", "--host", "h2", "--tail", "0"])?;
     let mut last = 0;
     for _ in 0..3 {
-        // More than is kept of it.
+        // More than the log limit.
         wrote(4 << 20).await?;
         let next =
             other.until("another reader sees what is new", |item| tick(item).is_some_and(|tick| last < tick));
@@ -308,9 +307,9 @@ async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines
     let grown = resident(pid)?.saturating_sub(before);
     assert!(grown < 8 << 20, "{grown} bytes more, while three hosts wrote 12 MiB each");
 
-    // It reads on, and is told what it has missed.
+    // When the slow reader resumes, it receives a gap marker.
     // On a busy machine, smaller gaps may come before the one that its pause caused.
-    let told = timeout(PATIENCE, async {
+    let gap_reported = timeout(WAIT_TIMEOUT, async {
         while let Some(answer) = slow.message().await? {
             if let Some(v1::logs_response::Item::Gap(gap)) = answer.item
                 && gap.lost_bytes.is_some_and(|lost| lost > 1 << 20)
@@ -320,6 +319,6 @@ async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines
         }
         bail!("the stream ended")
     });
-    told.await.context("waited until the slow reader was told of a gap of over 1 MiB")??;
+    gap_reported.await.context("wait for a gap of over 1 MiB")??;
     Ok(())
 }

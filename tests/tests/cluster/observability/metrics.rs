@@ -4,7 +4,7 @@ use std::{fs, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{PATIENCE, Stage, done, enable_metrics, http, scrape, within};
+use tests::{WAIT_TIMEOUT, TestFleet, run_ok, enable_metrics, http, scrape, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -14,18 +14,14 @@ use tokio::{
 /// The value of the first series of `deployinator_NAME` whose labels contain `label`.
 fn value(text: &str, name: &str, label: &str) -> Option<f64> {
     let prefix = format!("deployinator_{name}{{");
-    text.lines()
-        .find(|line| line.starts_with(&prefix) && line.contains(label))?
-        .rsplit(' ')
-        .next()?
-        .parse()
-        .ok()
+    let line = text.lines().find(|line| line.starts_with(&prefix) && line.contains(label))?;
+    line.rsplit(' ').next()?.parse().ok()
 }
 
 async fn wait_for(address: SocketAddr, name: &str, label: &str, expected: f64) -> Result<String> {
     let mut last = String::new();
     let what = format!("{name} {label} is {expected}");
-    let found = within(&what, async || {
+    let found = poll_until(&what, async || {
         last = scrape(address).await.ok()?;
         (value(&last, name, label) == Some(expected)).then(|| last.clone())
     });
@@ -34,24 +30,24 @@ async fn wait_for(address: SocketAddr, name: &str, label: &str, expected: f64) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
-    let mut stage = Stage::headless(3, "")?;
-    let addresses = enable_metrics(&stage)?;
-    stage.fleet.start(0)?;
+    let mut fixture = TestFleet::headless(3, "")?;
+    let addresses = enable_metrics(&fixture)?;
+    fixture.fleet.start(0)?;
     let forming = wait_for(addresses[0], "build_info", r#"cluster="demo",host="h1""#, 1.0).await?;
     assert_eq!(value(&forming, "connected", ""), Some(0.0));
 
-    stage.fleet.start(1)?;
-    stage.fleet.start(2)?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    let old = stage.leader().await?;
+    fixture.fleet.start(1)?;
+    fixture.fleet.start(2)?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let old = fixture.leader().await?;
     wait_for(addresses[old], "voters", "answering", 3.0).await?;
-    let follower = wait_for(addresses[stage.other_than(&[old])?], "connected", "", 1.0).await?;
+    let follower = wait_for(addresses[fixture.other_than(&[old])?], "connected", "", 1.0).await?;
     assert_eq!(value(&follower, "voters", ""), None);
 
-    stage.fleet.kill(old)?;
-    stage.another_leads(old).await?;
-    let new = stage.leader().await?;
+    fixture.fleet.kill(old)?;
+    fixture.wait_for_new_leader(old).await?;
+    let new = fixture.leader().await?;
     let first = wait_for(addresses[new], "hosts_expected", "web", 3.0).await?;
     assert_eq!(
         value(&first, "state", "degraded"),
@@ -59,7 +55,7 @@ async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
         "a new leader must not report a dead host as well"
     );
 
-    stage.fleet.kill(stage.other_than(&[old, new])?)?;
+    fixture.fleet.kill(fixture.other_than(&[old, new])?)?;
     let alone = wait_for(addresses[new], "connected", "", 0.0).await?;
     let values = ["leading", "service_healthy", "state"].map(|name| value(&alone, name, ""));
     assert_eq!(values, [Some(0.0), Some(1.0), None], "{alone}");
@@ -68,21 +64,21 @@ async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn planned_downtime_and_a_stop_are_distinguished_from_an_outage() -> Result<()> {
-    let mut stage = Stage::headless(1, "")?;
-    let address = enable_metrics(&stage)?[0];
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
+async fn downtime_and_stop_differ_from_an_outage() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    let address = enable_metrics(&fixture)?[0];
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
     wait_for(address, "fleet_level", "", model::fleet::SUPPORTED_LEVEL.into()).await?;
-    done(&stage, &[0], "stop web --reason private-reason --yes --wait").await?;
+    run_ok(&fixture, &[0], "stop web --reason private-reason --yes --wait").await?;
     let stopped = wait_for(address, "state", "stopped", 1.0).await?;
     assert_eq!(["needs_person", "planned_downtime"].map(|name| value(&stopped, name, "")), [Some(0.0); 2]);
     assert!(!stopped.contains("private-reason"));
-    done(&stage, &[0], "start web --wait").await?;
+    run_ok(&fixture, &[0], "start web --wait").await?;
 
-    let source = stage.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-2") })?;
-    done(&stage, &[0], &format!("push {source} web --downtime")).await?;
+    let source = fixture.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-2") })?;
+    run_ok(&fixture, &[0], &format!("push {source} web --downtime")).await?;
     let migrating = wait_for(address, "migration_running", "", 1.0).await?;
     assert_eq!(value(&migrating, "planned_downtime", ""), Some(1.0));
     Ok(())
@@ -90,10 +86,10 @@ async fn planned_downtime_and_a_stop_are_distinguished_from_an_outage() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn idle_connections_and_bad_requests_do_not_prevent_a_scrape() -> Result<()> {
-    let mut stage = Stage::headless(1, "")?;
-    let address = enable_metrics(&stage)?[0];
-    stage.fleet.start_all()?;
+async fn bad_clients_do_not_block_a_scrape() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    let address = enable_metrics(&fixture)?[0];
+    fixture.fleet.start_all()?;
     wait_for(address, "leading", "", 1.0).await?;
     assert_eq!(http(address, "GET /").await?, (404, "The metrics are at /metrics.\n".into()));
     assert_eq!(http(address, "POST /metrics").await?.0, 405);
@@ -110,19 +106,19 @@ async fn idle_connections_and_bad_requests_do_not_prevent_a_scrape() -> Result<(
     let before_the_time_limit = Duration::from_secs(4);
     timeout(before_the_time_limit, scrape(address)).await??;
     assert_eq!(timeout(before_the_time_limit, idle[0].read(&mut [0])).await??, 0);
-    assert_eq!(timeout(PATIENCE, idle[39].read(&mut [0])).await??, 0);
+    assert_eq!(timeout(WAIT_TIMEOUT, idle[39].read(&mut [0])).await??, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_agent_whose_metrics_port_is_taken_runs_and_binds_it_later() -> Result<()> {
-    let mut stage = Stage::headless(1, "")?;
-    let address = enable_metrics(&stage)?[0];
+async fn busy_metrics_port_is_bound_later() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    let address = enable_metrics(&fixture)?[0];
     let other = TcpListener::bind(address).await?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let log = fs::read_to_string(&stage.fleet.agents[0].log)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
     assert_eq!(log.matches("set metrics.listen to a free port").count(), 1, "{log}");
     drop(other);
     wait_for(address, "failing_tasks", "", 0.0).await.map(drop)

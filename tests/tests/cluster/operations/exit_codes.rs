@@ -1,4 +1,4 @@
-//! The command line on a real fleet: every exit code of the design, and words that help.
+//! Every documented exit code and its message, against a real fleet.
 
 use std::{
     fs,
@@ -8,125 +8,124 @@ use std::{
 use anyhow::{Context, Result};
 use api::v1::HostPhase;
 use demo::releases::{Bad, Recipe};
-use tests::{PATIENCE, Stage, by, client, policy, web};
+use tests::{WAIT_TIMEOUT, TestFleet, by, client, policy, web};
 use tokio::{process::Child, time::timeout};
 
 /// The policy of these tests, as a file.
 const POLICY: &str = "soak = \"200ms\"\n\n[deadlines]\nhealthy = \"10s\"\n";
 
-/// What the command line did.
 #[derive(Debug)]
-struct Ran {
+struct CliResult {
     code: i32,
     out: String,
     err: String,
 }
 
-fn start(stage: &Stage, arguments: &[&str]) -> Result<Child> {
-    let mut command = tokio::process::Command::from(stage.fleet.cli());
+fn start(fixture: &TestFleet, arguments: &[&str]) -> Result<Child> {
+    let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(arguments).env("USER", "tester").env_remove("NO_COLOR").stdin(Stdio::null());
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     command.spawn().context("run deployinator")
 }
 
-async fn end(child: Child) -> Result<Ran> {
-    let output = timeout(PATIENCE * 2, child.wait_with_output()).await;
+async fn end(child: Child) -> Result<CliResult> {
+    let output = timeout(WAIT_TIMEOUT * 2, child.wait_with_output()).await;
     let Output { status, stdout, stderr } = output.context("waited until deployinator ended")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     let code = status.code().with_context(|| format!("deployinator ended by {status}"))?;
-    Ok(Ran { code, out: text(stdout), err: text(stderr) })
+    Ok(CliResult { code, out: text(stdout), err: text(stderr) })
 }
 
-async fn run(stage: &Stage, arguments: &[&str]) -> Result<Ran> {
-    end(start(stage, arguments)?).await
+async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
+    end(start(fixture, arguments)?).await
 }
 
-/// A policy file below the stage.
-fn file(stage: &Stage, name: &str, text: &str) -> Result<String> {
-    let path = stage.dir().join(name);
+/// Writes a policy file in the fixture's directory.
+fn file(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
+    let path = fixture.dir().join(name);
     fs::write(&path, text)?;
     Ok(path.display().to_string())
 }
 
-async fn push(stage: &Stage, source: &str, more: &[&str]) -> Result<Ran> {
+async fn push(fixture: &TestFleet, source: &str, more: &[&str]) -> Result<CliResult> {
     let arguments: Vec<&str> =
         ["push", source, "--service", "web", "--wait"].iter().chain(more).copied().collect();
-    run(stage, &arguments).await
+    run(fixture, &arguments).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_ends_with_how_the_rollout_ended() -> Result<()> {
-    let stage = Stage::formed(3).await?;
-    let fast = file(&stage, "policy.toml", POLICY)?;
-    let pause = file(&stage, "pause.toml", &format!("on_failure = \"pause\"\n{POLICY}"))?;
+async fn push_exit_code_reflects_the_outcome() -> Result<()> {
+    let fixture = TestFleet::formed(3).await?;
+    let fast = file(&fixture, "policy.toml", POLICY)?;
+    let pause = file(&fixture, "pause.toml", &format!("on_failure = \"pause\"\n{POLICY}"))?;
 
-    let first = stage.release(&Recipe::good("release-1"))?;
-    let ran = push(&stage, &first, &["--policy", &fast]).await?;
-    assert_eq!(ran.code, 0, "{ran:#?}");
-    assert!(!ran.out.contains('\x1b'), "colour in a pipe: {ran:#?}");
+    let first = fixture.release(&Recipe::good("release-1"))?;
+    let result = push(&fixture, &first, &["--policy", &fast]).await?;
+    assert_eq!(result.code, 0, "{result:#?}");
+    assert!(!result.out.contains('\x1b'), "colour in a pipe: {result:#?}");
     for host in ["h1", "h2", "h3"] {
-        assert!(ran.out.contains(host), "{ran:#?}");
+        assert!(result.out.contains(host), "{result:#?}");
     }
-    assert_eq!(push(&stage, &first, &[]).await?.code, 0, "it joins what is completed");
+    assert_eq!(push(&fixture, &first, &[]).await?.code, 0, "a repeated push joins the completed rollout");
 
-    let bad = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
-    let ran = push(&stage, &bad, &[]).await?;
-    assert_eq!(ran.code, 1, "{ran:#?}");
-    let all = format!("{}{}", ran.out, ran.err);
-    assert!(all.contains("was built to exit") && all.contains("exited with code 1"), "{ran:#?}");
-    let ran = push(&stage, &bad, &[]).await?;
-    assert_eq!(ran.code, 5, "{ran:#?}");
-    assert!(ran.err.contains("quarantine"), "{ran:#?}");
+    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
+    let result = push(&fixture, &bad, &[]).await?;
+    assert_eq!(result.code, 1, "{result:#?}");
+    let all = format!("{}{}", result.out, result.err);
+    assert!(all.contains("was built to exit") && all.contains("exited with code 1"), "{result:#?}");
+    let result = push(&fixture, &bad, &[]).await?;
+    assert_eq!(result.code, 5, "{result:#?}");
+    assert!(result.err.contains("quarantine"), "{result:#?}");
 
-    let unmigrated = stage.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
-    assert_eq!(push(&stage, &unmigrated, &[]).await?.code, 1);
+    let unmigrated = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
+    assert_eq!(push(&fixture, &unmigrated, &[]).await?.code, 1);
 
-    let worse = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
-    let ran = push(&stage, &worse, &["--policy", &pause]).await?;
-    assert_eq!(ran.code, 3, "{ran:#?}");
-    assert!(format!("{}{}", ran.out, ran.err).contains("abort"), "it says what to do: {ran:#?}");
+    let worse = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
+    let result = push(&fixture, &worse, &["--policy", &pause]).await?;
+    assert_eq!(result.code, 3, "{result:#?}");
+    assert!(format!("{}{}", result.out, result.err).contains("abort"), "expected advice: {result:#?}");
     let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false, basis: None };
-    client(stage.fleet.agents[0].address).await?.abort(abort).await?;
-    let history = stage.history_at(0).await?;
+    client(fixture.fleet.agents[0].address).await?.abort(abort).await?;
+    let history = fixture.history_at(0).await?;
     let aborted =
         history.iter().find(|rollout| rollout.kind() == api::v1::RolloutKind::Push).context("a push")?;
-    let ran = run(&stage, &["watch", &format!("r{}", aborted.id), "--service", "web"]).await?;
-    assert_eq!(ran.code, 1, "aborted: {ran:#?}");
-    let ran = run(&stage, &["watch", "--service", "web"]).await?;
-    assert_eq!(ran.code, 1, "who names none means the one that was aborted, not its roll back: {ran:#?}");
+    let result = run(&fixture, &["watch", &format!("r{}", aborted.id), "--service", "web"]).await?;
+    assert_eq!(result.code, 1, "aborted: {result:#?}");
+    let result = run(&fixture, &["watch", "--service", "web"]).await?;
+    assert_eq!(result.code, 1, "watch should default to the aborted rollout, not its rollback: {result:#?}");
 
-    let slow = stage.release(&Recipe { start_ms: 1500, ..Recipe::good("release-5") })?;
-    let ran = push(&stage, &slow, &["--policy", &fast, "--timeout", "300ms"]).await?;
-    assert_eq!(ran.code, 75, "{ran:#?}");
-    assert!(ran.err.contains("continues") && ran.err.contains("watch"), "{ran:#?}");
-    let waiting = start(&stage, &["watch", "--service", "web"])?;
-    let push_5 = stage.push(&slow, policy()).await?;
-    stage.watch(&push_5).until_phase(HostPhase::Probing).await?;
-    let newer = stage.release(&Recipe::good("release-6"))?;
-    let ran = push(&stage, &newer, &[]).await?;
-    assert_eq!(ran.code, 0, "{ran:#?}");
-    let ran = end(waiting).await?;
-    assert_eq!(ran.code, 4, "{ran:#?}");
+    let slow = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-5") })?;
+    let result = push(&fixture, &slow, &["--policy", &fast, "--timeout", "300ms"]).await?;
+    assert_eq!(result.code, 75, "{result:#?}");
+    assert!(result.err.contains("continues") && result.err.contains("watch"), "{result:#?}");
+    let waiting = start(&fixture, &["watch", "--service", "web"])?;
+    let push_5 = fixture.push(&slow, policy()).await?;
+    fixture.watch(&push_5).until_phase(HostPhase::Probing).await?;
+    let newer = fixture.release(&Recipe::good("release-6"))?;
+    let result = push(&fixture, &newer, &[]).await?;
+    assert_eq!(result.code, 0, "{result:#?}");
+    let result = end(waiting).await?;
+    assert_eq!(result.code, 4, "{result:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_roll_back_that_fails_ends_with_its_own_code_and_the_host_keeps_its_slot() -> Result<()> {
+async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     let flag = std::env::temp_dir().join(format!("deployinator-test-flag-{}", std::process::id()));
     let words = format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
-    let (mut stage, first) =
-        Stage::serving_this(3, &Recipe { first: words, ..Recipe::good("release-1") }).await?;
-    let fast = file(&stage, "policy.toml", POLICY)?;
+    let (mut fixture, first) =
+        TestFleet::serving_recipe(3, &Recipe { first: words, ..Recipe::good("release-1") }).await?;
+    let fast = file(&fixture, "policy.toml", POLICY)?;
     fs::write(&flag, "")?;
-    let bad = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
-    let ran = push(&stage, &bad, &["--policy", &fast]).await;
-    let status = stage.fleet.status().await;
-    // Also when the test fails: nobody else would take it away.
+    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
+    let result = push(&fixture, &bad, &["--policy", &fast]).await;
+    let status = fixture.fleet.status().await;
+    // Remove the flag before any assertion can fail, because nothing else cleans it up.
     fs::remove_file(&flag)?;
-    let ran = ran?;
+    let result = result?;
     let status = status?;
-    assert_eq!(ran.code, 2, "{ran:#?}");
+    assert_eq!(result.code, 2, "{result:#?}");
     let web = web(&status).context("the service")?;
     let holders = &web.slots.as_ref().context("slots")?.holders;
     assert_eq!(holders.len(), 1, "{web:#?}");
@@ -134,16 +133,16 @@ async fn a_roll_back_that_fails_ends_with_its_own_code_and_the_host_keeps_its_sl
         web.holds.iter().find(|hold| hold.name == "host_stuck").with_context(|| format!("{web:#?}"))?;
     assert_eq!(hold.host.as_ref(), holders.first());
     assert!(hold.ends_when.contains("locks break"), "{hold:#?}");
-    // What it waits for has come: the old release starts again, and the slot is free.
-    stage.all_on(&first.release.context("a release")?.id).await?;
+    // Without the flag, the old release starts again and frees the slot.
+    fixture.all_on(&first.release.context("a release")?.id).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn what_cannot_be_asked_is_told_with_its_own_code() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let good = stage.release(&Recipe::good("release-2"))?;
+async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let good = fixture.release(&Recipe::good("release-2"))?;
     for (arguments, code, words) in [
         (vec![], 64, "Usage"),
         (vec!["push", &good, "--service", "web", "--sideways"], 64, "--sideways"),
@@ -156,48 +155,48 @@ async fn what_cannot_be_asked_is_told_with_its_own_code() -> Result<()> {
         (vec!["watch", "r9999", "--service", "web"], 5, "no rollout r9999"),
         (vec!["--agent", "127.0.0.1:1", "status"], 69, "127.0.0.1:1"),
     ] {
-        let ran = run(&stage, &arguments).await?;
-        assert_eq!(ran.code, code, "{arguments:?}: {ran:#?}");
-        assert!(ran.err.contains(words), "{arguments:?} is refused without {words:?}: {ran:#?}");
+        let result = run(&fixture, &arguments).await?;
+        assert_eq!(result.code, code, "{arguments:?}: {result:#?}");
+        assert!(result.err.contains(words), "{arguments:?} is refused without {words:?}: {result:#?}");
     }
-    let ran = run(&stage, &["status", "--output", "json"]).await?;
-    assert!(ran.code == 0 && ran.out.trim_start().starts_with('{') && ran.out.contains("\"h3\""), "{ran:#?}");
+    let result = run(&fixture, &["status", "--output", "json"]).await?;
+    assert!(result.code == 0 && result.out.trim_start().starts_with('{') && result.out.contains("\"h3\""), "{result:#?}");
 
-    stage.fleet.kill(0)?;
-    let ran = run(&stage, &["history", "--service", "web"]).await?;
-    assert!(ran.code == 0 && ran.out.contains("test"), "another agent is asked: {ran:#?}");
+    fixture.fleet.kill(0)?;
+    let result = run(&fixture, &["history", "--service", "web"]).await?;
+    assert!(result.code == 0 && result.out.contains("test"), "another agent is asked: {result:#?}");
 
-    stage.fleet.kill(1)?;
-    let ran = push(&stage, &good, &[]).await?;
-    assert_eq!(ran.code, 69, "{ran:#?}");
-    assert!(ran.err.contains("h1") && ran.err.contains("h2"), "it names who is missing: {ran:#?}");
-    let ran = run(&stage, &["status"]).await?;
-    assert_eq!(ran.code, 69, "{ran:#?}");
+    fixture.fleet.kill(1)?;
+    let result = push(&fixture, &good, &[]).await?;
+    assert_eq!(result.code, 69, "{result:#?}");
+    assert!(result.err.contains("h1") && result.err.contains("h2"), "expected the missing hosts: {result:#?}");
+    let result = run(&fixture, &["status"]).await?;
+    assert_eq!(result.code, 69, "{result:#?}");
     for words in ["STALE", "missing: h1, h2", "web  running"] {
-        assert!(ran.out.contains(words), "{words:?} in {ran:#?}");
+        assert!(result.out.contains(words), "{words:?} in {result:#?}");
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn rollback_watch_events_and_history_tell_the_same_story() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let second = stage.release(&Recipe::good("release-2"))?;
-    assert_eq!(push(&stage, &second, &[]).await?.code, 0);
-    let ran = run(&stage, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
-    assert_eq!(ran.code, 0, "{ran:#?}");
-    stage.all_on(&first.release.context("a release")?.id).await?;
-    let history = stage.history_at(0).await?;
+async fn rollback_watch_events_and_history_agree() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let second = fixture.release(&Recipe::good("release-2"))?;
+    assert_eq!(push(&fixture, &second, &[]).await?.code, 0);
+    let result = run(&fixture, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
+    assert_eq!(result.code, 0, "{result:#?}");
+    fixture.all_on(&first.release.context("a release")?.id).await?;
+    let history = fixture.history_at(0).await?;
     assert_eq!(history.len(), 3);
-    let ran = run(&stage, &["history", "--service", "web"]).await?;
-    let events = run(&stage, &["events", "--service", "web"]).await?;
-    assert_eq!((ran.code, events.code), (0, 0), "{ran:#?}{events:#?}");
+    let result = run(&fixture, &["history", "--service", "web"]).await?;
+    let events = run(&fixture, &["events", "--service", "web"]).await?;
+    assert_eq!((result.code, events.code), (0, 0), "{result:#?}{events:#?}");
     for rollout in &history {
         let name = format!("r{}", rollout.id);
-        assert!(ran.out.contains(&name), "{name} in {ran:#?}");
+        assert!(result.out.contains(&name), "{name} in {result:#?}");
         assert!(events.out.contains(&name), "{name} in {events:#?}");
-        let watched = run(&stage, &["watch", &name, "--service", "web"]).await?;
+        let watched = run(&fixture, &["watch", &name, "--service", "web"]).await?;
         assert_eq!(watched.code, 0, "{watched:#?}");
     }
     Ok(())

@@ -1,82 +1,82 @@
-//! Raft files that were damaged while their agent was away.
+//! Raft files that were damaged while their agent was stopped.
 
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    OneDaemon, Stage, by, client, done, goes_over, host, keeper_of, policy, service_pid, show, typed, within,
+    AgentCommand, TestFleet, by, client, run_ok, wait_for_new_cluster, host, keeper_of, policy, service_pid, show, run_cli, poll_until,
 };
 
-/// A way to spoil a file of these bytes; nothing left is no file at all.
+/// Corrupts a file's contents. `None` deletes the file.
 type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
 
 const DAMAGES: [(&str, Damage); 6] = [
-    ("it is gone", |_| None),
-    ("it is empty", |_| Some(Vec::new())),
-    ("it is cut in its first page", |bytes| Some(bytes[..100].to_vec())),
-    ("it is cut in the middle", |bytes| Some(bytes[..bytes.len() / 2].to_vec())),
-    ("its first bytes are others", |mut bytes| {
+    ("deleted", |_| None),
+    ("empty", |_| Some(Vec::new())),
+    ("truncated in the first page", |bytes| Some(bytes[..100].to_vec())),
+    ("truncated in the middle", |bytes| Some(bytes[..bytes.len() / 2].to_vec())),
+    ("corrupt header", |mut bytes| {
         bytes[..16].iter_mut().for_each(|byte| *byte ^= 0x5a);
         Some(bytes)
     }),
-    ("some of its bits have flipped", |mut bytes| {
+    ("flipped bits", |mut bytes| {
         bytes.iter_mut().skip(4096).step_by(331).for_each(|byte| *byte ^= 1);
         Some(bytes)
     }),
 ];
 
-/// Starts the agent of a host and waits until it has ended by itself. Returns what it wrote.
-async fn ends(stage: &mut Stage, number: usize) -> Result<String> {
-    let log = stage.fleet.agents[number].log.clone();
+/// Starts an agent, waits for it to fail, and returns its new log output.
+async fn start_and_expect_failure(fixture: &mut TestFleet, number: usize) -> Result<String> {
+    let log = fixture.fleet.agents[number].log.clone();
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
-    stage.fleet.start(number)?;
-    let status = within("the agent ends", async || stage.fleet.take_ended(number)).await?;
-    ensure!(!status.success(), "it ended with {status}");
+    fixture.fleet.start(number)?;
+    let status = poll_until("the agent exits", async || fixture.fleet.take_ended(number)).await?;
+    ensure!(!status.success(), "the agent exited with {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_when_that_was_done()
+async fn damaged_voter_reports_the_file_and_rejoins()
 -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let leader = stage.leader().await?;
-    let number = stage.other_than(&[leader])?;
-    let agent = &stage.fleet.agents[number];
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let leader = fixture.leader().await?;
+    let number = fixture.other_than(&[leader])?;
+    let agent = &fixture.fleet.agents[number];
     let name = agent.host.clone();
     let state = agent.state.clone();
     let processes = (keeper_of(agent)?, service_pid(agent)?);
     let file = state.join("raft").join("raft.redb");
-    stage.fleet.stop(number).await?;
-    let whole = std::fs::read(&file)?;
+    fixture.fleet.stop(number).await?;
+    let intact = std::fs::read(&file)?;
     for (what, damage) in DAMAGES {
-        match damage(whole.clone()) {
+        match damage(intact.clone()) {
             Some(bytes) => std::fs::write(&file, bytes)?,
             None => std::fs::remove_file(&file)?,
         }
-        let log = ends(&mut stage, number).await?;
+        let log = start_and_expect_failure(&mut fixture, number).await?;
         let last = log.lines().last().unwrap_or_default();
         let remedy = format!("`deployinatord reset-cluster --state-dir {}`", state.display());
         ensure!(last.contains(&file.display().to_string()) && last.contains(&remedy), "{what}: {log}");
     }
-    let agent = &stage.fleet.agents[number];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "its service ran on");
+    let agent = &fixture.fleet.agents[number];
+    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
 
-    // What was damaged and is whole again may come back, and so may who does as it was told.
-    std::fs::write(&file, &whole)?;
-    stage.fleet.start(number)?;
-    stage.wait_at(number, "it is back", |status| !status.stale).await?;
-    stage.fleet.kill(number)?;
-    std::fs::write(&file, &whole[..whole.len() / 2])?;
-    ends(&mut stage, number).await?;
+    // The agent can rejoin with the restored file, or as a new node after a reset.
+    std::fs::write(&file, &intact)?;
+    fixture.fleet.start(number)?;
+    fixture.wait_at(number, "the agent is back", |status| !status.stale).await?;
+    fixture.fleet.kill(number)?;
+    std::fs::write(&file, &intact[..intact.len() / 2])?;
+    start_and_expect_failure(&mut fixture, number).await?;
     let request = v1::RemoveHostRequest { host: name.clone(), by: by("its Raft file is damaged") };
-    client(stage.fleet.agents[leader].address).await?.remove_host(request).await?;
+    client(fixture.fleet.agents[leader].address).await?.remove_host(request).await?;
     for gone in ["identity.json", "forming.json", "peers.json"] {
         std::fs::remove_file(state.join(gone))?;
     }
     std::fs::remove_dir_all(state.join("raft"))?;
-    stage.fleet.start(number)?;
+    fixture.fleet.start(number)?;
     let release = first.release.context("a release")?.id;
     let serves = |status: &v1::StatusResponse| {
         host(status, &name).is_some_and(|host| {
@@ -85,96 +85,96 @@ async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_wh
                 && host.availability() == v1::Availability::In
         })
     };
-    stage.wait_at(leader, "the new node's host is in service", serves).await?;
-    let agent = &stage.fleet.agents[number];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "all the while");
-    let push = stage.push_at(number, &stage.release(&Recipe::good("release-2"))?, Some(policy())).await??;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    fixture.wait_at(leader, "the new node's host is in service", serves).await?;
+    let agent = &fixture.fleet.agents[number];
+    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
+    let push = fixture.push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy())).await??;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())
 }
 
 /// Resets a host by hand, as the manual of release 0.4.0 describes.
-fn forget_the_cluster(stage: &Stage, number: usize) -> Result<()> {
-    let state = &stage.fleet.agents[number].state;
+fn reset_manually(fixture: &TestFleet, number: usize) -> Result<()> {
+    let state = &fixture.fleet.agents[number].state;
     for file in ["identity.json", "forming.json", "peers.json"] {
         std::fs::remove_file(state.join(file)).with_context(|| format!("remove {file}"))?;
     }
     Ok(std::fs::remove_dir_all(state.join("raft"))?)
 }
 
-/// Damages the Raft file of an agent that is stopped, and returns what it says when it is started.
-async fn damaged(stage: &Stage, number: usize) -> Result<String> {
-    let agent = &stage.fleet.agents[number];
+/// Truncates a stopped agent's Raft file, and returns the output of its next start.
+async fn damage_and_start(fixture: &TestFleet, number: usize) -> Result<String> {
+    let agent = &fixture.fleet.agents[number];
     let file = agent.state.join("raft").join("raft.redb");
-    let whole = std::fs::read(&file)?;
-    std::fs::write(&file, &whole[..whole.len() / 2])?;
-    let ended = OneDaemon::new(stage.agent_program(), &agent.config).ends().await?;
+    let intact = std::fs::read(&file)?;
+    std::fs::write(&file, &intact[..intact.len() / 2])?;
+    let ended = AgentCommand::new(fixture.agent_program(), &agent.config).run_to_exit().await?;
     ensure!(ended.code == 1, "{ended:#?}");
-    Ok(ended.said)
+    Ok(ended.output)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn the_only_voter_comes_back_from_a_backup_as_it_is_told_when_its_raft_file_is_damaged() -> Result<()> {
-    let (mut stage, first) = Stage::serving(1).await?;
-    let old = show(&stage, 0).await?.cluster;
-    let agent = &stage.fleet.agents[0];
+async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(1).await?;
+    let old = show(&fixture, 0).await?.cluster;
+    let agent = &fixture.fleet.agents[0];
     let processes = (keeper_of(agent)?, service_pid(agent)?);
-    let file = stage.dir().join("fleet.backup").display().to_string();
-    done(&stage, &[0], &format!("cluster backup --to {file}")).await?;
-    stage.fleet.stop(0).await?;
-    let said = damaged(&stage, 0).await?;
-    ensure!(said.contains("`deployinatord reset-cluster "), "{said}");
+    let file = fixture.dir().join("fleet.backup").display().to_string();
+    run_ok(&fixture, &[0], &format!("cluster backup --to {file}")).await?;
+    fixture.fleet.stop(0).await?;
+    let output = damage_and_start(&fixture, 0).await?;
+    ensure!(output.contains("`deployinatord reset-cluster "), "{output}");
 
-    forget_the_cluster(&stage, 0)?;
-    stage.fleet.start(0)?;
-    stage.fleet.formed().await?;
-    let empty = show(&stage, 0).await?.cluster;
+    reset_manually(&fixture, 0)?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.formed().await?;
+    let empty = show(&fixture, 0).await?.cluster;
     ensure!(empty != old);
-    done(&stage, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes")).await?;
-    goes_over(&stage, 0, &empty).await?;
-    stage.all_on(&first.release.context("a release")?.id).await?;
-    let agent = &stage.fleet.agents[0];
-    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "it served all the while");
-    assert_eq!(stage.migrations_of("release-1"), 1, "what was migrated once is not migrated again");
-    let push = stage.serve(&Recipe::good("release-2")).await?;
-    stage.all_on(&push.release.context("a release")?.id).await?;
-    assert_eq!(stage.history_at(0).await?.len(), 2);
+    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes")).await?;
+    wait_for_new_cluster(&fixture, 0, &empty).await?;
+    fixture.all_on(&first.release.context("a release")?.id).await?;
+    let agent = &fixture.fleet.agents[0];
+    assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
+    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration should not run again");
+    let push = fixture.serve(&Recipe::good("release-2")).await?;
+    fixture.all_on(&push.release.context("a release")?.id).await?;
+    assert_eq!(fixture.history_at(0).await?.len(), 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_majority_whose_raft_files_are_damaged_is_rebuilt_from_who_is_left_and_joins_again() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let old = show(&stage, 0).await?.cluster;
-    let pids = stage.pids().await?;
+async fn damaged_majority_recovers_from_the_survivor() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let old = show(&fixture, 0).await?.cluster;
+    let pids = fixture.pids().await?;
     for number in [1, 2] {
-        stage.fleet.stop(number).await?;
-        let said = damaged(&stage, number).await?;
-        let name = &stage.fleet.agents[number].host;
-        ensure!(said.contains(&format!("Run this on {name}")), "{said}");
+        fixture.fleet.stop(number).await?;
+        let output = damage_and_start(&fixture, number).await?;
+        let name = &fixture.fleet.agents[number].host;
+        ensure!(output.contains(&format!("Run this on {name}")), "{output}");
     }
-    let (code, text) = typed(&stage, &[0], "hosts remove h2 --reason damaged --yes").await?;
+    let (code, text) = run_cli(&fixture, &[0], "hosts remove h2 --reason damaged --yes").await?;
     ensure!(code == 69, "without a majority no host is removed: {code}: {text}");
-    within("the cluster is rebuilt", async || {
-        done(&stage, &[0], "cluster recover --lost h2 h3 --reason damaged --yes").await.ok()
+    poll_until("the cluster is rebuilt", async || {
+        run_ok(&fixture, &[0], "cluster recover --lost h2 h3 --reason damaged --yes").await.ok()
     })
     .await?;
-    let new = goes_over(&stage, 0, &old).await?;
+    let new = wait_for_new_cluster(&fixture, 0, &old).await?;
     for number in [1, 2] {
-        let name = stage.fleet.agents[number].host.clone();
-        done(&stage, &[0], &format!("hosts remove {name} --reason damaged --yes")).await?;
-        forget_the_cluster(&stage, number)?;
-        stage.fleet.start(number)?;
-        assert_eq!(goes_over(&stage, number, &old).await?, new);
+        let name = fixture.fleet.agents[number].host.clone();
+        run_ok(&fixture, &[0], &format!("hosts remove {name} --reason damaged --yes")).await?;
+        reset_manually(&fixture, number)?;
+        fixture.fleet.start(number)?;
+        assert_eq!(wait_for_new_cluster(&fixture, number, &old).await?, new);
     }
-    let voters = async || (show(&stage, 0).await.ok()?.voters.len() == 3).then_some(());
-    within("three hosts vote again", voters).await?;
-    stage.all_on(&first.release.context("a release")?.id).await?;
-    assert_eq!(stage.pids().await?, pids, "all served on");
+    let voters = async || (show(&fixture, 0).await.ok()?.voters.len() == 3).then_some(());
+    poll_until("three hosts vote again", voters).await?;
+    fixture.all_on(&first.release.context("a release")?.id).await?;
+    assert_eq!(fixture.pids().await?, pids, "the services should keep running");
     Ok(())
 }

@@ -5,18 +5,18 @@ pub(crate) mod fixture;
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result};
-use tests::{ends_with, goes_over, says, service_pids, show, typed, within};
+use tests::{expect_exit, wait_for_new_cluster, wait_for_output, service_pids, show, run_cli, poll_until};
 
 use self::fixture::Site;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_adopts_releases_and_secrets() -> Result<()> {
+async fn new_cluster_adopts_releases_and_secrets() -> Result<()> {
     let mut site = Site::start(2).await?;
     site.deploy().await?;
     site.import("NEXT=staged-value", "--stage").await?;
     site.wait_for_checkpoints(|summary| summary["staged_secrets"]["NEXT"].is_object()).await?;
     let policy = site.run("policy show").await?;
-    let load = site.stage.load()?;
+    let load = site.fixture.load()?;
 
     site.damage_logs(&[0, 1])?;
     site.follow_hints().await?;
@@ -30,13 +30,13 @@ async fn a_new_cluster_adopts_releases_and_secrets() -> Result<()> {
     assert!(!site.run("status").await?.contains("log was lost"));
     site.rotate_secret().await?;
     let is_deleted = async || (!site.stored_values(0).ok()?.contains("first-value")).then_some(());
-    within("the old value is deleted", is_deleted).await?;
+    poll_until("the old value is deleted", is_deleted).await?;
     site.follow_hints().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_without_checkpoints_is_adopted_from_its_ledger() -> Result<()> {
+async fn host_without_checkpoints_is_adopted_from_its_ledger() -> Result<()> {
     let mut site = Site::start(1).await?;
     site.damage_logs(&[0])?;
     fs::remove_file(site.state(0).join("checkpoints.json"))?;
@@ -48,11 +48,11 @@ async fn a_host_without_checkpoints_is_adopted_from_its_ledger() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
+async fn older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
     let mut site = Site::start(2).await?;
-    let backup = site.stage.dir().join("fleet.backup").display().to_string();
+    let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
-    let voter = show(&site.stage, 0).await?.leader.context("a leader")?;
+    let voter = show(&site.fixture, 0).await?.leader.context("a leader")?;
     site.rotate_secret().await?;
     site.deploy().await?;
     site.damage_logs(&[0, 1])?;
@@ -60,7 +60,7 @@ async fn an_older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
 
     site.run(&format!("cluster recover --from {backup} --lost {voter} --reason lost --yes")).await?;
     site.follow_hints().await?;
-    assert_eq!(site.stage.history_at(0).await?.len(), 1);
+    assert_eq!(site.fixture.history_at(0).await?.len(), 1);
     assert!(!site.run("secrets list").await?.contains("cannot get"));
     site.deploy().await?;
     site.follow_hints().await
@@ -68,21 +68,21 @@ async fn an_older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_restore_on_a_host_without_a_cluster_keeps_its_release_and_secrets() -> Result<()> {
+async fn restore_on_a_reset_host_keeps_release_and_secrets() -> Result<()> {
     let mut site = Site::start(2).await?;
-    let backup = site.stage.dir().join("fleet.backup").display().to_string();
+    let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
     site.rotate_secret().await?;
     site.deploy().await?;
-    let voter = site.stage.leader().await?;
+    let voter = site.fixture.leader().await?;
     site.power_off(voter)?;
-    site.stage.fleet.kill(1 - voter)?;
+    site.fixture.fleet.kill(1 - voter)?;
     fs::remove_dir_all(site.state(1 - voter).join("raft"))?;
     assert_eq!(reset(&site, 1 - voter)?.0, 0);
-    site.stage.fleet.start(1 - voter)?;
+    site.fixture.fleet.start(1 - voter)?;
 
     let restore = format!("cluster recover --from {backup} --lost h{} --reason lost --yes", voter + 1);
-    within("the agent restores the backup", async || site.run(&restore).await.ok()).await?;
+    poll_until("the agent restores the backup", async || site.run(&restore).await.ok()).await?;
     site.follow_hints().await
 }
 
@@ -94,89 +94,89 @@ async fn drained_hosts_and_stopped_services_stay_down() -> Result<()> {
     site.run("stop --reason test --yes --wait").await?;
     site.wait_for_checkpoints(|summary| summary["is_stopped"] == true).await?;
     for host in [0, 1] {
-        site.stage.fleet.kill(host)?;
+        site.fixture.fleet.kill(host)?;
         fs::remove_dir_all(site.state(host).join("raft"))?;
         assert_eq!(reset(&site, host)?.0, 0);
     }
-    site.stage.fleet.start_all()?;
-    says(&site.stage, "status", "held by h1, h2").await?;
-    assert!(site.stage.fleet.agents.iter().all(|agent| service_pids(agent).is_empty()));
+    site.fixture.fleet.start_all()?;
+    wait_for_output(&site.fixture, "status", "held by h1, h2").await?;
+    assert!(site.fixture.fleet.agents.iter().all(|agent| service_pids(agent).is_empty()));
 
     site.run("start --wait").await?;
-    assert!(service_pids(&site.stage.fleet.agents[1]).is_empty());
+    assert!(service_pids(&site.fixture.fleet.agents[1]).is_empty());
     site.run("hosts admit h2 --wait").await?;
     site.record_processes().await?;
     site.follow_hints().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_second_host_takes_over_and_the_old_voter_joins_it() -> Result<()> {
+async fn second_host_takes_over_and_the_old_voter_joins_it() -> Result<()> {
     let mut site = Site::start(2).await?;
-    let voter = site.stage.leader().await?;
-    let old = show(&site.stage, voter).await?.cluster;
+    let voter = site.fixture.leader().await?;
+    let old = show(&site.fixture, voter).await?.cluster;
     site.deploy().await?;
     site.power_off(voter)?;
     let hint = format!("cluster recover --lost h{} ", voter + 1);
-    let status = ends_with(&site.stage, &[], 1 - voter, "status", (69, &hint)).await?;
+    let status = expect_exit(&site.fixture, &[], 1 - voter, "status", (69, &hint)).await?;
     assert!(status.contains("web  running dir-"), "{status}");
-    let (_, logs) = typed(&site.stage, &[1 - voter], "logs").await?;
+    let (_, logs) = run_cli(&site.fixture, &[1 - voter], "logs").await?;
     assert!(logs.contains("listening"), "{logs}");
 
     site.follow_hints().await?;
-    assert_eq!(site.stage.history_at(1 - voter).await?.len(), 2);
+    assert_eq!(site.fixture.history_at(1 - voter).await?.len(), 2);
     site.deploy().await?;
     site.power_on(voter)?;
-    goes_over(&site.stage, voter, &old).await?;
+    wait_for_new_cluster(&site.fixture, voter, &old).await?;
     site.follow_hints().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_restarted_voter_commits_nothing_until_its_peer_has_timed_out() -> Result<()> {
+async fn restarted_voter_waits_for_its_peer_to_time_out() -> Result<()> {
     let mut site = Site::start(2).await?;
-    let voter = site.stage.leader().await?;
-    let peer = site.stage.fleet.agents[1 - voter].address.to_string();
+    let voter = site.fixture.leader().await?;
+    let peer = site.fixture.fleet.agents[1 - voter].address.to_string();
     let file = site.state(voter).join("peers.json");
-    within("the voter records its peer", async || {
+    poll_until("the voter records its peer", async || {
         fs::read_to_string(&file).ok().filter(|it| it.contains(&peer))
     })
     .await?;
-    site.stage.fleet.kill(voter)?;
-    site.stage.fleet.signal(1 - voter, rustix::process::Signal::STOP)?;
-    site.stage.fleet.start(voter)?;
-    let commit = async || tests::done(&site.stage, &[voter], "freeze --reason test").await.ok();
-    within("the voter goes on alone", commit).await?;
-    let log = fs::read_to_string(&site.stage.fleet.agents[voter].log)?;
+    site.fixture.fleet.kill(voter)?;
+    site.fixture.fleet.signal(1 - voter, rustix::process::Signal::STOP)?;
+    site.fixture.fleet.start(voter)?;
+    let commit = async || tests::run_ok(&site.fixture, &[voter], "freeze --reason test").await.ok();
+    poll_until("the voter goes on alone", commit).await?;
+    let log = fs::read_to_string(&site.fixture.fleet.agents[voter].log)?;
     assert!(log.contains("assuming that it has not replaced this cluster"), "{log}");
-    site.stage.fleet.signal(1 - voter, rustix::process::Signal::CONT)
+    site.fixture.fleet.signal(1 - voter, rustix::process::Signal::CONT)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_reset_voter_is_recovered_from_the_second_host() -> Result<()> {
+async fn reset_voter_is_recovered_from_the_second_host() -> Result<()> {
     let mut site = Site::start(2).await?;
     site.deploy().await?;
-    let voter = site.stage.leader().await?;
+    let voter = site.fixture.leader().await?;
     site.damage_logs(&[voter])?;
     site.follow_hints().await?;
-    assert_eq!(site.stage.history_at(voter).await?.len(), 2);
+    assert_eq!(site.fixture.history_at(voter).await?.len(), 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_without_a_log_shows_its_services_and_takes_over() -> Result<()> {
+async fn host_without_a_log_shows_its_services_and_takes_over() -> Result<()> {
     let mut site = Site::start(4).await?;
-    let backup = site.stage.dir().join("fleet.backup").display().to_string();
+    let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
-    let names: Vec<String> = show(&site.stage, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
-    let voters = names.iter().map(|name| site.stage.number(name)).collect::<Result<Vec<_>>>()?;
-    let survivor = site.stage.other_than(&voters)?;
+    let names: Vec<String> = show(&site.fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
+    let voters = names.iter().map(|name| site.fixture.number(name)).collect::<Result<Vec<_>>>()?;
+    let survivor = site.fixture.other_than(&voters)?;
     voters.iter().try_for_each(|voter| site.power_off(*voter))?;
     let lost = format!("--lost {}", names.join(" "));
-    let status = ends_with(&site.stage, &[], survivor, "status", (69, &lost)).await?;
+    let status = expect_exit(&site.fixture, &[], survivor, "status", (69, &lost)).await?;
     assert!(status.contains("web  running dir-"), "{status}");
-    ends_with(&site.stage, &[], survivor, "logs", (0, "listening")).await?;
+    expect_exit(&site.fixture, &[], survivor, "logs", (0, "listening")).await?;
 
     site.follow_hints().await?;
     site.run(&format!("cluster recover --from {backup} {lost} --reason lost --yes")).await?;
@@ -188,17 +188,17 @@ async fn a_host_without_a_log_shows_its_services_and_takes_over() -> Result<()> 
 #[ignore = "slow"]
 async fn reset_refuses_an_intact_log() -> Result<()> {
     let mut site = Site::start(1).await?;
-    site.stage.fleet.kill(0)?;
+    site.fixture.fleet.kill(0)?;
     let (code, error) = reset(&site, 0)?;
     assert!(code == 1 && error.contains("log is intact"), "{error}");
-    site.stage.fleet.start(0)?;
+    site.fixture.fleet.start(0)?;
     site.follow_hints().await?;
-    assert_eq!(site.stage.history_at(0).await?.len(), 1);
+    assert_eq!(site.fixture.history_at(0).await?.len(), 1);
     Ok(())
 }
 
 fn reset(site: &Site, host: usize) -> Result<(i32, String)> {
-    let mut command = Command::new(site.stage.agent_program());
+    let mut command = Command::new(site.fixture.agent_program());
     let output = command.args(["reset-cluster", "--state-dir"]).arg(site.state(host)).output()?;
     Ok((output.status.code().context("an exit code")?, String::from_utf8(output.stderr)?))
 }

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use tempfile::NamedTempFile;
-use tests::{Certificate, Files, Stage, Web, packed, policy, web, within};
+use tests::{Certificate, Files, TestFleet, Web, packed, policy, web, poll_until};
 
 /// A file with the certificates that are trusted.
 fn trusted(certificate: &Certificate) -> Result<NamedTempFile> {
@@ -15,72 +15,72 @@ fn trusted(certificate: &Certificate) -> Result<NamedTempFile> {
 }
 
 /// Makes all hosts trust the certificates in this file.
-fn trusts(stage: &mut Stage, trusted: &NamedTempFile) {
-    for agent in &mut stage.fleet.agents {
+fn trusts(fixture: &mut TestFleet, trusted: &NamedTempFile) {
+    for agent in &mut fixture.fleet.agents {
         agent.environment.push(("SSL_CERT_FILE".into(), trusted.path().display().to_string()));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_the_host_trusts() -> Result<()>
+async fn https_channel_needs_a_trusted_certificate() -> Result<()>
 {
     let known = Certificate::new()?;
     let untrusted = Certificate::new()?;
     let trusted = trusted(&known)?;
-    let pointer = Web::start_tls(&untrusted).await?;
-    let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", pointer.url());
-    let mut stage = Stage::set_with(1, &channel).await?;
-    trusts(&mut stage, &trusted);
-    let first = stage.release(&Recipe::good("release-1"))?;
-    pointer.say(&first);
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let trouble = within("the status says why the channel cannot be read", async || {
-        let status = stage.fleet.status().await.ok()?;
+    let server = Web::start_tls(&untrusted).await?;
+    let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", server.url());
+    let mut fixture = TestFleet::with_service_config(1, &channel).await?;
+    trusts(&mut fixture, &trusted);
+    let first = fixture.release(&Recipe::good("release-1"))?;
+    server.set_body(&first);
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let trouble = poll_until("the status says why the channel cannot be read", async || {
+        let status = fixture.fleet.status().await.ok()?;
         web(&status)?.channel.as_ref()?.trouble.clone()
     });
     let trouble = trouble.await?;
-    let begins = format!("read {}: ", pointer.url());
-    assert!(trouble.starts_with(&begins) && trouble.contains("certificate"), "{trouble}");
-    assert_eq!(stage.history_at(0).await?, [], "nothing was read");
+    let prefix = format!("read {}: ", server.url());
+    assert!(trouble.starts_with(&prefix) && trouble.contains("certificate"), "{trouble}");
+    assert_eq!(fixture.history_at(0).await?, [], "nothing was read");
 
-    pointer.show(&known);
-    let rollout = within("what the channel says is rolled out", async || {
-        let all = stage.history_at(0).await.ok()?;
+    server.show(&known);
+    let rollout = poll_until("the channel's release is rolled out", async || {
+        let all = fixture.history_at(0).await.ok()?;
         all.into_iter().find(|rollout| rollout.ended_ms.is_some())
     });
     let rollout = rollout.await?;
-    assert_eq!(rollout.by.context("who asked")?.name, format!("channel {}", pointer.url()));
-    stage.all_on(&rollout.target.context("a target")?.id).await?;
+    assert_eq!(rollout.by.context("the requester")?.name, format!("channel {}", server.url()));
+    fixture.all_on(&rollout.target.context("a target")?.id).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_its_certificate_is_trusted()
+async fn https_archive_needs_trust_and_resumes()
 -> Result<()> {
     let known = Certificate::new()?;
     let untrusted = Certificate::new()?;
     let trusted = trusted(&known)?;
-    let mut stage = Stage::set_with(2, "").await?;
-    trusts(&mut stage, &trusted);
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let (root, archive) = packed(&stage, "release-1").await?;
+    let mut fixture = TestFleet::with_service_config(2, "").await?;
+    trusts(&mut fixture, &trusted);
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let (root, archive) = packed(&fixture, "release-1").await?;
     fs::remove_dir_all(root)?;
 
     let address = Files::start_tls(&untrusted).await?.put(&archive)?;
-    let refused = stage.push_at(0, &address, None).await?.expect_err("that server is not trusted");
+    let refused = fixture.push_at(0, &address, None).await?.expect_err("that server is not trusted");
     assert!(refused.message().contains("certificate"), "{refused:?}");
 
     let files = Files::start_tls(&known).await?;
     let address = files.put(&archive)?;
-    files.break_off(1);
-    let push = stage.push(&address, policy()).await?;
-    let ended = stage.watch(&push).ended().await?;
+    files.truncate_responses(1);
+    let push = fixture.push(&address, policy()).await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    stage.all_on(&push.release.context("a release")?.id).await?;
-    assert_eq!((files.answered(), files.rests()), (2, 1), "one host fetches it, and resumes after a cut");
+    fixture.all_on(&push.release.context("a release")?.id).await?;
+    assert_eq!((files.request_count(), files.range_responses()), (2, 1), "one host fetches it, and resumes after a cut");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use tests::{Files, OneDaemon, Stage, packed, policy, typed};
+use tests::{Files, AgentCommand, TestFleet, packed, policy, run_cli};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
@@ -20,7 +20,7 @@ async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> 
         while let Ok((stream, _)) = listener.accept().await {
             let mut stream = BufReader::new(stream);
             let mut request = String::new();
-            while stream.read_line(&mut request).await.is_ok_and(|read| "\r\n".len() < read) {}
+            while stream.read_line(&mut request).await.is_ok_and(|read| read > "\r\n".len()) {}
             let path = request.split(' ').nth(1).unwrap_or_default();
             let location = match path.strip_prefix("/private/") {
                 Some(name) => format!("/public/{name}"),
@@ -36,37 +36,37 @@ async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_download_follows_redirects_within_sources_and_resumes_through_them() -> Result<()> {
+async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     let files = Files::start().await?;
     let (url, requests) = redirector(&files).await?;
-    let mut stage = Stage::headless(1, "")?;
-    let headers = stage.dir().join("headers");
+    let mut fixture = TestFleet::headless(1, "")?;
+    let headers = fixture.dir().join("headers");
     std::fs::write(&headers, "private-token: TOKEN\n")?;
-    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
+    let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     daemon.replace(
         "[store]",
         &format!("[store]\nheaders = [{{ url = '{url}/private/', file = {headers:?} }}]"),
     )?;
     daemon.replace("[service.web]", &format!("[service.web]\nsources = ['{url}/']"))?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let (_, archive) = packed(&stage, "release-1").await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let (_, archive) = packed(&fixture, "release-1").await?;
     let address =
         files.put(&archive)?.replace(&format!("{}/releases", files.url()), &format!("{url}/private"));
 
-    let (code, said) = typed(&stage, &[0], &format!("push {address} --service web")).await?;
-    ensure!(code == 5 && said.contains("outside service.web.sources"), "{code}: {said}");
-    ensure!(files.answered() == 0 && !said.contains("SECRET"), "{said}");
+    let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
+    ensure!(code == 5 && output.contains("outside service.web.sources"), "{code}: {output}");
+    ensure!(files.request_count() == 0 && !output.contains("SECRET"), "{output}");
 
     daemon.replace("sources = [", &format!("sources = ['{}/releases', ", files.url()))?;
-    stage.fleet.stop(0).await?;
-    stage.fleet.start(0)?;
-    stage.fleet.formed().await?;
-    files.break_off(2);
-    let push = stage.push(&address, policy()).await?;
+    fixture.fleet.stop(0).await?;
+    fixture.fleet.start(0)?;
+    fixture.fleet.formed().await?;
+    files.truncate_responses(2);
+    let push = fixture.push(&address, policy()).await?;
     assert_eq!(push.release.as_ref().context("a release")?.source, address);
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
-    assert_eq!((files.answered(), files.rests()), (3, 2));
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!((files.request_count(), files.range_responses()), (3, 2));
     let requests = requests.lock().unwrap();
     assert_eq!(requests.len(), 8, "each of four fetches starts at the pushed address: {requests:?}");
     for request in requests.iter() {

@@ -1,4 +1,4 @@
-//! What a host has, stays: while services write in their releases, what was pushed is deleted, and others fail.
+//! Hosts keep their releases when services modify them, sources are deleted, or later releases fail.
 
 use std::fs;
 
@@ -8,9 +8,9 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{Stage, by, client, policy, within};
+use tests::{TestFleet, by, client, policy, poll_until};
 
-/// A service that adds to its release, and changes and removes what is in it, as far as it may.
+/// Tries to add, change and delete files in the service's own release.
 const WRITES: &str = "{ mkdir cache; date > cache/page; echo $$ > serve.pid; echo 17 > NAME; rm -f bin/migrate; } 2> /dev/null";
 
 fn id(push: &v1::PushResponse) -> Result<String> {
@@ -19,36 +19,36 @@ fn id(push: &v1::PushResponse) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_service_that_writes_in_its_release_comes_back_after_a_reboot_without_what_was_pushed() -> Result<()>
+async fn modified_release_survives_reboot_without_source() -> Result<()>
 {
     let recipe = Recipe { first: WRITES.into(), ..Recipe::good("release-1") };
-    let (mut stage, push) = Stage::serving_this(1, &recipe).await?;
+    let (mut fixture, push) = TestFleet::serving_recipe(1, &recipe).await?;
     let release = id(&push)?;
-    fs::remove_dir_all(stage.dir().join("pushed"))?;
+    fs::remove_dir_all(fixture.dir().join("pushed"))?;
     for _ in 0..2 {
-        stage.reboot(0)?;
-        stage.all_on(&release).await?;
-        let serves = async || stage.answers().await.ok().filter(|answers| answers[..] == [release.as_str()]);
-        within("the service answers", serves).await?;
+        fixture.reboot(0)?;
+        fixture.all_on(&release).await?;
+        let serves = async || fixture.answers().await.ok().filter(|answers| answers[..] == [release.as_str()]);
+        poll_until("the service answers", serves).await?;
     }
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn after_many_failed_releases_there_is_still_one_to_go_back_to() -> Result<()> {
-    let (mut stage, first) = Stage::serving(1).await?;
-    stage.serve(&Recipe::good("release-2")).await?;
+async fn rollback_target_outlives_many_failed_releases() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(1).await?;
+    fixture.serve(&Recipe::good("release-2")).await?;
     for number in 3..9 {
         let recipe =
             Recipe { bad: Some(Bad::Exit), migrates: false, ..Recipe::good(&format!("release-{number}")) };
-        let push = stage.push(&stage.release(&recipe)?, policy()).await?;
-        assert_ne!(stage.watch(&push).ended().await?.exit_code, 0, "{recipe:?}");
+        let push = fixture.push(&fixture.release(&recipe)?, policy()).await?;
+        assert_ne!(fixture.watch(&push).ended().await?.exit_code, 0, "{recipe:?}");
     }
-    fs::remove_dir_all(stage.dir().join("pushed"))?;
+    fs::remove_dir_all(fixture.dir().join("pushed"))?;
     let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly"), basis: None };
-    let back = client(stage.fleet.agents[0].address).await?.rollback(request).await?.into_inner();
-    assert_eq!(stage.watch(&back).ended().await?.exit_code, 0);
-    stage.all_on(&id(&first)?).await?;
+    let back = client(fixture.fleet.agents[0].address).await?.rollback(request).await?.into_inner();
+    assert_eq!(fixture.watch(&back).ended().await?.exit_code, 0);
+    fixture.all_on(&id(&first)?).await?;
     Ok(())
 }

@@ -1,48 +1,51 @@
-//! Rollouts from push to end: good ones, bad ones, and what each leaves behind.
+//! Successful and failed rollouts, and the state that each leaves.
 
 use anyhow::{Context, Result};
 use api::v1;
 use demo::releases::{Bad, Recipe};
-use tests::{PATIENCE, Stage, by, client, exit_of, hold, host, next_of, policy, service_pid, web};
+use tests::{WAIT_TIMEOUT, TestFleet, by, client, exit_of, hold, host, next_of, policy, service_pid, web};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_good_release_rolls_under_load_without_a_failed_request() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let before = stage.pids().await?;
-    let balancer = stage.balancer.as_ref().context("a balancer")?;
+async fn good_release_rolls_out_without_failed_requests() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let before = fixture.pids().await?;
+    let balancer = fixture.balancer.as_ref().context("a balancer")?;
     balancer.reset_counters("web");
-    let load = stage.load()?;
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push(&source, policy()).await?;
+    let load = fixture.load()?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push(&source, policy()).await?;
     let release = push.release.clone().context("a release")?.id;
-    let mut watch = stage.watch(&push);
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
-    stage.all_on(&release).await?;
+    fixture.all_on(&release).await?;
     let totals = load.stop().await;
 
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(totals.releases.contains_key(&release), "{totals:#?}");
-    assert_eq!(stage.migrations_of("release-2"), 1);
-    assert_eq!(stage.answers().await?, vec![release; 3]);
-    let after = stage.pids().await?;
+    assert_eq!(fixture.migrations_of("release-2"), 1);
+    assert_eq!(fixture.answers().await?, vec![release; 3]);
+    let after = fixture.pids().await?;
     assert!(before.iter().all(|(host, pid)| after[host] != *pid), "{before:?} {after:?}");
-    let starts = watch.events.iter().filter(|event| matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == v1::HostPhase::Starting));
+    let starts = watch.events.iter().filter(|event| match &event.detail {
+        Some(v1::event::Detail::HostMoved(moved)) => moved.to() == v1::HostPhase::Starting,
+        _ => false,
+    });
     assert_eq!(starts.count(), 3, "each host starts once:{}", watch.seen());
-    let counters = stage.balancer.as_ref().context("a balancer")?.counters("web");
+    let counters = fixture.balancer.as_ref().context("a balancer")?.counters("web");
     assert!(counters.in_service_min >= 2, "{counters:?}");
     Ok(())
 }
 
-/// What is the same for all releases that fail after release 1: the fleet is as it was, and the release is kept from use.
-async fn is_as_before(stage: &mut Stage, first: &v1::PushResponse, source: &str, failed: &str) -> Result<()> {
+/// Checks that the fleet is back on release 1, and that the failed release is quarantined.
+async fn assert_rolled_back(fixture: &mut TestFleet, first: &v1::PushResponse, source: &str, failed: &str) -> Result<()> {
     let release = first.release.clone().context("a release")?.id;
-    let status = stage.all_on(&release).await?;
-    assert_eq!(stage.answers().await?, vec![release; 3]);
+    let status = fixture.all_on(&release).await?;
+    assert_eq!(fixture.answers().await?, vec![release; 3]);
     let web = web(&status).context("the service")?;
-    let quarantine: Vec<&str> = web.quarantine.iter().map(|kept| kept.release.as_str()).collect();
+    let quarantine: Vec<&str> = web.quarantine.iter().map(|entry| entry.release.as_str()).collect();
     assert_eq!(quarantine, [failed], "{status:#?}");
-    let again = stage.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
+    let again = fixture.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
     assert_eq!(exit_of(&again), Some(5), "{again:?}");
     assert!(again.message().contains(failed) && again.message().contains("quarantined"), "{again:?}");
     assert!(next_of(&again).is_some_and(|next| next.contains("quarantine release")), "{again:?}");
@@ -51,69 +54,69 @@ async fn is_as_before(stage: &mut Stage, first: &v1::PushResponse, source: &str,
 
 /// Pushes a bad release to a fleet that serves release 1 under load; its canary fails with `reason`.
 async fn fails_on_the_canary(bad: Bad, reason: &str, tail: &str) -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let before = stage.pids().await?;
-    let load = stage.load()?;
-    let source = stage.release(&Recipe { bad: Some(bad), ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, v1::Policy { healthy_deadline_ms: Some(1500), ..policy() }).await?;
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let before = fixture.pids().await?;
+    let load = fixture.load()?;
+    let source = fixture.release(&Recipe { bad: Some(bad), ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, v1::Policy { healthy_deadline_ms: Some(1500), ..policy() }).await?;
     let failed = push.release.clone().context("a release")?.id;
-    let mut watch = stage.watch(&push);
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
-    is_as_before(&mut stage, &first, &source, &failed).await?;
+    assert_rolled_back(&mut fixture, &first, &source, &failed).await?;
     let totals = load.stop().await;
 
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::RolledBack, 1), "{ended:#?}");
     assert!(ended.rollback.is_some(), "{ended:#?}");
     assert_eq!(ended.rollback_outcome(), v1::Outcome::Completed, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(!totals.releases.contains_key(&failed), "nobody got an answer of it: {totals:#?}");
+    assert!(!totals.releases.contains_key(&failed), "the bad release should serve no request: {totals:#?}");
     let event = watch.events.iter().find(|event| event.kind == "host_failed");
     let event = event.with_context(|| format!("a host failed:{}", watch.seen()))?;
     assert!(event.text.contains(reason) && event.tail.contains(tail), "{event:#?}");
     let canary = event.host.clone().context("the canary")?;
-    let status = stage.fleet.status().await?;
+    let status = fixture.fleet.status().await?;
     let failure = host(&status, &canary).and_then(|host| host.last_failure.clone());
-    let failure = failure.with_context(|| format!("{canary} remembers how: {status:#?}"))?;
+    let failure = failure.with_context(|| format!("the last failure of {canary}: {status:#?}"))?;
     assert!(failure.reason.contains(reason) && failure.tail.contains(tail), "{failure:#?}");
     assert_eq!(failure.cause(), v1::Cause::Release);
-    let after = stage.pids().await?;
+    let after = fixture.pids().await?;
     let changed: Vec<&String> = before.keys().filter(|host| before[*host] != after[*host]).collect();
     assert_eq!(changed, [&canary], "no other host was disturbed");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_that_exits_is_reverted_and_kept_from_use() -> Result<()> {
+async fn crashing_release_is_reverted_and_quarantined() -> Result<()> {
     fails_on_the_canary(Bad::Exit, "exited with code 1", "was built to exit").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_release_that_never_gets_healthy_is_reverted_and_kept_from_use() -> Result<()> {
+async fn unhealthy_release_is_reverted_and_quarantined() -> Result<()> {
     fails_on_the_canary(Bad::Health, "503", "listens on").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failed_migration_disturbs_no_host() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let before = stage.pids().await?;
-    let source = stage.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
+async fn failed_migration_disturbs_no_host() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let before = fixture.pids().await?;
+    let source = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
     let failed = push.release.clone().context("a release")?.id;
-    let mut watch = stage.watch(&push);
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::FailedInMigration, 1), "{ended:#?}");
     assert!(!ended.reason.is_empty(), "{ended:#?}");
-    is_as_before(&mut stage, &first, &source, &failed).await?;
-    assert_eq!(stage.pids().await?, before);
-    assert_eq!(stage.migrations_of("release-2"), 1);
+    assert_rolled_back(&mut fixture, &first, &source, &failed).await?;
+    assert_eq!(fixture.pids().await?, before);
+    assert_eq!(fixture.migrations_of("release-2"), 1);
     let tail = "column \"fleet\" does not exist";
     assert!(
         watch.events.iter().any(|event| event.kind == "migration" && event.tail.contains(tail)),
         "{}",
         watch.seen()
     );
-    let status = stage.fleet.status().await?;
+    let status = fixture.fleet.status().await?;
     let known = web(&status).and_then(|web| web.migrations.iter().find(|known| known.release == failed));
     let state = known.and_then(|known| known.state.clone()).context("the migration's state")?;
     assert_eq!(state.word(), v1::MigrationWord::Failed);
@@ -123,11 +126,11 @@ async fn a_failed_migration_disturbs_no_host() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
-    let mut stage = Stage::formed(3).await?;
-    let source = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-1") })?;
-    let push = stage.push(&source, policy()).await?;
-    let ended = stage.watch(&push).ended().await?;
+async fn first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
+    let mut fixture = TestFleet::formed(3).await?;
+    let source = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-1") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Failed, 1), "{ended:#?}");
     let idle = |status: &v1::StatusResponse| {
         web(status).is_some_and(|web| {
@@ -135,27 +138,27 @@ async fn a_first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
                 && web.hosts.iter().all(|host| host.change.is_none() && host.current.is_none())
         })
     };
-    stage.fleet.wait_for("every host is steady without a release", PATIENCE, idle).await?;
-    for agent in &stage.fleet.agents {
+    fixture.fleet.wait_for("every host is steady without a release", WAIT_TIMEOUT, idle).await?;
+    for agent in &fixture.fleet.agents {
         assert!(service_pid(agent).is_err(), "something runs on {}", agent.host);
     }
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push(&source, policy()).await?;
-    let ended = stage.watch(&push).ended().await?;
-    assert_eq!(ended.exit_code, 0, "a good one starts after it: {ended:#?}");
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push(&source, policy()).await?;
+    let ended = fixture.watch(&push).ended().await?;
+    assert_eq!(ended.exit_code, 0, "a good release should still deploy: {ended:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failure_under_on_failure_pause_halts_and_an_abort_rolls_back() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
+async fn on_failure_pause_halts_and_abort_rolls_back() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
     let before = first.release.clone().context("a release")?.id;
-    let first_words = "if [ \"$DEPLOYINATOR_HOST\" = h3 ]; then echo not on h3; exit 7; fi".to_owned();
-    let source = stage.release(&Recipe { first: first_words, ..Recipe::good("release-2") })?;
+    let script = "if [ \"$DEPLOYINATOR_HOST\" = h3 ]; then echo not on h3; exit 7; fi".to_owned();
+    let source = fixture.release(&Recipe { first: script, ..Recipe::good("release-2") })?;
     let push =
-        stage.push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() }).await?;
+        fixture.push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() }).await?;
     let release = push.release.clone().context("a release")?.id;
-    let ended = stage.watch(&push).ended().await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Halted, 3), "{ended:#?}");
     assert!(ended.reason.contains("h3") && ended.next.contains("abort"), "{ended:#?}");
 
@@ -167,64 +170,58 @@ async fn a_failure_under_on_failure_pause_halts_and_an_abort_rolls_back() -> Res
         };
         on("h1", &release) && on("h2", &release) && on("h3", &before) && hold(status, "halted").is_some()
     };
-    stage
-        .fleet
-        .wait_for(
-            "h3 is back on release 1, h1 and h2 stay on release 2, and the hold says halted",
-            PATIENCE,
-            mixed,
-        )
-        .await?;
+    let what = "the rollout is halted, with h1 and h2 on release 2 and h3 on release 1";
+    fixture.fleet.wait_for(what, WAIT_TIMEOUT, mixed).await?;
     let abort = v1::AbortRequest { service: "web".into(), by: by("it fails"), leave: false, basis: None };
-    client(stage.fleet.agents[2].address).await?.abort(abort).await?;
-    let ended = stage.watch(&push).ended().await?;
+    client(fixture.fleet.agents[2].address).await?.abort(abort).await?;
+    let ended = fixture.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Aborted, 1), "{ended:#?}");
-    stage.all_on(&before).await?;
-    assert_eq!(stage.answers().await?, vec![before; 3]);
+    fixture.all_on(&before).await?;
+    assert_eq!(fixture.answers().await?, vec![before; 3]);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_changed_host_that_leaves_service_before_the_end_takes_the_fleet_back() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let first_words = "( sleep 1.2; kill -9 $$ ) &".to_owned();
-    let source = stage.release(&Recipe { first: first_words, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
+async fn late_crash_of_an_updated_host_rolls_back() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let script = "( sleep 1.2; kill -9 $$ ) &".to_owned();
+    let source = fixture.release(&Recipe { first: script, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
     let failed = push.release.clone().context("a release")?.id;
-    let mut watch = stage.watch(&push);
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::RolledBack, 1), "{ended:#?}");
-    is_as_before(&mut stage, &first, &source, &failed).await?;
+    assert_rolled_back(&mut fixture, &first, &source, &failed).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_of_five_change_at_once_and_never_more_are_out() -> Result<()> {
-    let (mut stage, _) = Stage::serving(5).await?;
-    let load = stage.load()?;
-    stage.balancer.as_ref().context("a balancer")?.reset_counters("web");
-    let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, v1::Policy { max_unavailable: Some(2), ..policy() }).await?;
-    let mut watch = stage.watch(&push);
+async fn max_unavailable_limits_parallel_updates() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(5).await?;
+    let load = fixture.load()?;
+    fixture.balancer.as_ref().context("a balancer")?.reset_counters("web");
+    let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, v1::Policy { max_unavailable: Some(2), ..policy() }).await?;
+    let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     let totals = load.stop().await;
-    let counters = stage.balancer.as_ref().context("a balancer")?.counters("web");
+    let counters = fixture.balancer.as_ref().context("a balancer")?.counters("web");
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert_eq!(counters.in_service_min, 3, "two at a time, and never three: {counters:?}");
     let mut held = 0;
-    let mut most = 0;
+    let mut max_held = 0;
     for event in &watch.events {
         match event.kind.as_str() {
             "granted" => held += 1,
             "host_settled" => held -= 1,
             _ => (),
         }
-        most = most.max(held);
+        max_held = max_held.max(held);
     }
-    assert_eq!((held, most), (0, 2), "{}", watch.seen());
+    assert_eq!((held, max_held), (0, 2), "{}", watch.seen());
     let release = push.release.context("a release")?.id;
-    stage.all_on(&release).await?;
+    fixture.all_on(&release).await?;
     Ok(())
 }

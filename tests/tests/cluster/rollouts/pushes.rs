@@ -1,4 +1,4 @@
-//! Pushes that meet other pushes, that are no releases, or that come by another door; and what operators do meanwhile.
+//! Concurrent, invalid and forwarded pushes, and operator commands during a rollout.
 
 use std::{collections::BTreeSet, fs};
 
@@ -8,7 +8,7 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{PATIENCE, Stage, by, client, exit_of, hold, next_of, policy, rollout_word, web};
+use tests::{WAIT_TIMEOUT, TestFleet, by, client, exit_of, hold, next_of, policy, rollout_word, web};
 
 fn id(push: &v1::PushResponse) -> Result<String> {
     Ok(push.release.clone().context("a release")?.id)
@@ -16,91 +16,91 @@ fn id(push: &v1::PushResponse) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn pushing_the_target_again_joins_its_rollout_through_any_agent() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
-    let push = stage.push_at(2, &source, Some(policy())).await??;
+async fn repeated_push_joins_the_existing_rollout() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
+    let push = fixture.push_at(2, &source, Some(policy())).await??;
     assert!(!push.joined && push.rollout != first.rollout, "{push:?}");
-    let mut watch = stage.watch(&push);
+    let mut watch = fixture.watch(&push);
     watch.until_phase(HostPhase::Probing).await?;
     for number in 0..3 {
-        let again = stage.push_at(number, &source, None).await??;
+        let again = fixture.push_at(number, &source, None).await??;
         assert!(again.joined && again.rollout == push.rollout, "{again:?}");
     }
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    stage.all_on(&id(&push)?).await?;
-    let pids = stage.pids().await?;
+    fixture.all_on(&id(&push)?).await?;
+    let pids = fixture.pids().await?;
     for number in 0..3 {
-        let again = stage.push_at(number, &source, None).await??;
+        let again = fixture.push_at(number, &source, None).await??;
         assert!(again.joined && again.rollout == push.rollout, "after its end: {again:?}");
-        let ended = stage.watch(&again).ended().await?;
+        let ended = fixture.watch(&again).ended().await?;
         assert_eq!((ended.rollout, ended.exit_code), (push.rollout, 0), "{ended:#?}");
-        assert_eq!(stage.history_at(number).await?.len(), 2, "no rollout was added");
+        assert_eq!(fixture.history_at(number).await?.len(), 2, "no rollout was added");
     }
-    assert_eq!(stage.pids().await?, pids);
-    assert_eq!(stage.migrations_of("release-2"), 1);
+    assert_eq!(fixture.pids().await?, pids);
+    assert_eq!(fixture.migrations_of("release-2"), 1);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_newer_push_takes_the_place_of_one_under_way() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let gate = stage.dir().join("gate");
+async fn newer_push_supersedes_the_active_rollout() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let gate = fixture.dir().join("gate");
     let first = format!("until [ -e '{}' ]; do sleep 0.05; done", gate.display());
-    let second = stage.release(&Recipe { first, ..Recipe::good("release-2") })?;
-    let third = stage.release(&Recipe::good("release-3"))?;
-    let old = stage.push(&second, policy()).await?;
-    let mut old_watch = stage.watch(&old);
+    let second = fixture.release(&Recipe { first, ..Recipe::good("release-2") })?;
+    let third = fixture.release(&Recipe::good("release-3"))?;
+    let old = fixture.push(&second, policy()).await?;
+    let mut old_watch = fixture.watch(&old);
     let holder = old_watch.until_phase(HostPhase::Probing).await?;
-    let new = stage.push(&third, policy()).await?;
+    let new = fixture.push(&third, policy()).await?;
     std::fs::write(gate, "")?;
     let ended = old_watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Superseded, 4), "{ended:#?}");
     assert_eq!(ended.superseded_by, Some(new.rollout));
-    let mut watch = stage.watch(&new);
+    let mut watch = fixture.watch(&new);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let status = stage.all_on(&id(&new)?).await?;
+    let status = fixture.all_on(&id(&new)?).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(
         web(&status).is_some_and(|web| web.quarantine.is_empty()),
-        "a superseded release is not condemned"
+        "a superseded release is not quarantined"
     );
-    let events = stage.events_at(0).await?;
+    let events = fixture.events_at(0).await?;
     let granted = events.iter().filter(|event| event.rollout == Some(old.rollout) && event.kind == "granted");
     let granted: Vec<_> = granted.filter_map(|event| event.host.clone()).collect();
     assert_eq!(granted, [holder], "the host in mid-step finished, and no other one started");
-    assert_eq!((stage.migrations_of("release-2"), stage.migrations_of("release-3")), (1, 1));
+    assert_eq!((fixture.migrations_of("release-2"), fixture.migrations_of("release-3")), (1, 1));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_push_during_a_roll_back_waits_for_its_end() -> Result<()> {
+async fn push_queues_behind_a_rollback() -> Result<()> {
     let slow = Recipe { start_ms: 1500, ..Recipe::good("release-1") };
-    let (mut stage, _) = Stage::serving_this(3, &slow).await?;
-    let bad = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
-    let good = stage.release(&Recipe::good("release-3"))?;
-    let old = stage.push(&bad, policy()).await?;
-    let mut old_watch = stage.watch(&old);
+    let (mut fixture, _) = TestFleet::serving_recipe(3, &slow).await?;
+    let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-2") })?;
+    let good = fixture.release(&Recipe::good("release-3"))?;
+    let old = fixture.push(&bad, policy()).await?;
+    let mut old_watch = fixture.watch(&old);
     old_watch.until("a host failed", |event| event.kind == "host_failed").await?;
-    let new = stage.push(&good, policy()).await?;
+    let new = fixture.push(&good, policy()).await?;
     let waits = |status: &v1::StatusResponse| {
         web(status).and_then(|web| web.next.as_ref()).is_some_and(|next| next.id == new.rollout)
             && hold(status, "queued").is_some()
     };
-    stage.fleet.wait_for("the push waits, and a hold says so", PATIENCE, waits).await?;
+    fixture.fleet.wait_for("the push waits, and a hold says so", WAIT_TIMEOUT, waits).await?;
     let ended = old_watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::RolledBack, 1), "{ended:#?}");
-    let mut watch = stage.watch(&new);
+    let mut watch = fixture.watch(&new);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    stage.all_on(&id(&new)?).await?;
-    let events = stage.events_at(1).await?;
+    fixture.all_on(&id(&new)?).await?;
+    let events = fixture.events_at(1).await?;
     let rolled_back =
         events.iter().position(|event| event.rollout == Some(old.rollout) && event.kind == "rollout_ended");
     let began = events.iter().position(|event| event.rollout == Some(new.rollout) && event.kind == "granted");
@@ -110,10 +110,10 @@ async fn a_push_during_a_roll_back_waits_for_its_end() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
-    let (mut stage, _) = Stage::serving(2).await?;
-    let pids = stage.pids().await?;
-    let place = stage.dir().join("pushed");
+async fn invalid_source_is_refused_without_side_effects() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(2).await?;
+    let pids = fixture.pids().await?;
+    let place = fixture.dir().join("pushed");
     let dir = |name: &str| -> Result<String> {
         fs::create_dir_all(place.join(name).join("bin"))?;
         Ok(place.join(name).display().to_string())
@@ -131,13 +131,13 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
         ("pushed/empty", "absolute"),
     ];
     for (source, word) in cases {
-        let refusal = stage.push_at(1, source, None).await?.expect_err(source);
+        let refusal = fixture.push_at(1, source, None).await?.expect_err(source);
         assert_eq!(exit_of(&refusal), Some(5), "{refusal:?}");
         let text = refusal.message();
         assert!(text.contains(word), "{source:?} is refused without {word:?}: {text}");
         assert!(next_of(&refusal).is_some_and(|next| next.contains("bin/serve")), "{refusal:?}");
     }
-    let good = stage.release(&Recipe::good("release-2"))?;
+    let good = fixture.release(&Recipe::good("release-2"))?;
     let request = v1::PushRequest {
         service: "api".into(),
         source: good,
@@ -148,74 +148,68 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
         ..Default::default()
     };
     let refusal =
-        client(stage.fleet.agents[0].address).await?.push(request).await.expect_err("no such service");
+        client(fixture.fleet.agents[0].address).await?.push(request).await.expect_err("no such service");
     assert_eq!(exit_of(&refusal), Some(5), "{refusal:?}");
     assert!(
         refusal.message().contains("api") && refusal.message().contains(SERVICE),
-        "it names those there are: {refusal:?}"
+        "expected the known services: {refusal:?}"
     );
     assert!(next_of(&refusal).is_some_and(|next| next.contains("declare")), "{refusal:?}");
-    assert_eq!(stage.history_at(0).await?.len(), 1, "no rollout began");
-    assert_eq!(stage.pids().await?, pids);
+    assert_eq!(fixture.history_at(0).await?.len(), 1, "no rollout began");
+    assert_eq!(fixture.pids().await?, pids);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_host_that_follows_answers_every_call() -> Result<()> {
-    let (mut stage, _) = Stage::serving(4).await?;
-    let show = client(stage.fleet.agents[0].address)
-        .await?
-        .cluster_show(v1::ClusterShowRequest {})
-        .await?
-        .into_inner();
+async fn non_voter_answers_every_call() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(4).await?;
+    let mut first_client = client(fixture.fleet.agents[0].address).await?;
+    let show = first_client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner();
     let voters: BTreeSet<String> = show.voters.iter().map(|voter| voter.host.clone()).collect();
     assert_eq!(voters.len(), 3, "{show:#?}");
     let follower =
-        stage.fleet.agents.iter().position(|agent| !voters.contains(&agent.host)).context("a follower")?;
-    let member = stage.other_than(&[follower])?;
+        fixture.fleet.agents.iter().position(|agent| !voters.contains(&agent.host)).context("a follower")?;
+    let member = fixture.other_than(&[follower])?;
     let all: Vec<usize> = (0..4).filter(|number| *number != follower).collect();
 
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push_at(follower, &source, Some(policy())).await??;
-    let mut watch = stage.watch_without(&push, &all);
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push_at(follower, &source, Some(policy())).await??;
+    let mut watch = fixture.watch_without(&push, &all);
     let ended = watch.ended().await?;
     assert_eq!((ended.exit_code, watch.resumed), (0, 0), "{ended:#?}");
-    stage.all_on(&id(&push)?).await?;
+    fixture.all_on(&id(&push)?).await?;
 
-    let status = stage.fleet.status_of(follower).await?;
+    let status = fixture.fleet.status_of(follower).await?;
     assert!(!status.stale && web(&status).is_some_and(|web| web.hosts.len() == 4), "{status:#?}");
-    assert_eq!(stage.history_at(follower).await?, stage.history_at(member).await?);
-    assert_eq!(stage.events_at(follower).await?, stage.events_at(member).await?);
-    let show = client(stage.fleet.agents[follower].address)
-        .await?
-        .cluster_show(v1::ClusterShowRequest {})
-        .await?
-        .into_inner();
+    assert_eq!(fixture.history_at(follower).await?, fixture.history_at(member).await?);
+    assert_eq!(fixture.events_at(follower).await?, fixture.events_at(member).await?);
+    let mut follower_client = client(fixture.fleet.agents[follower].address).await?;
+    let show = follower_client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner();
     assert!(!show.stale && show.voters.len() == 3, "{show:#?}");
     let pause = v1::PauseRequest { service: SERVICE.into(), by: by("a test") };
     let refusal =
-        client(stage.fleet.agents[follower].address).await?.pause(pause).await.expect_err("nothing to pause");
+        client(fixture.fleet.agents[follower].address).await?.pause(pause).await.expect_err("nothing to pause");
     assert_eq!(exit_of(&refusal), Some(5), "{refusal:?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_watch_that_goes_on_at_another_agent_misses_and_repeats_nothing() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch(&push);
+async fn watch_fails_over_without_gaps_or_duplicates() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch(&push);
     let holder = watch.until_phase(HostPhase::Probing).await?;
     let watched = watch.address();
-    let number = stage.fleet.agents.iter().position(|agent| agent.address == watched).context("the agent")?;
+    let number = fixture.fleet.agents.iter().position(|agent| agent.address == watched).context("the agent")?;
     eprintln!("{holder} is probed; the watched agent {number} dies");
-    stage.fleet.kill(number)?;
-    if stage.fleet.agents[number].host != holder {
+    fixture.fleet.kill(number)?;
+    if fixture.fleet.agents[number].host != holder {
         watch.until("a host settled", |event| event.kind == "host_settled").await?;
     }
-    stage.fleet.start(number)?;
+    fixture.fleet.start(number)?;
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!(watch.gaps, 0);
@@ -223,47 +217,47 @@ async fn a_watch_that_goes_on_at_another_agent_misses_and_repeats_nothing() -> R
     let from = watch.events.first().context("events")?;
     let to = watch.events.last().context("events")?;
     let place = |event: &v1::Event| event.cursor.map(|cursor| (cursor.revision, cursor.index));
-    let all = stage.events_at(stage.other_than(&[number])?).await?;
+    let all = fixture.events_at(fixture.other_than(&[number])?).await?;
     let between: Vec<_> =
         all.into_iter().filter(|event| (place(from)..=place(to)).contains(&place(event))).collect();
-    assert_eq!(place(from).map(|(revision, _)| revision), Some(push.rollout), "it began with the push");
+    assert_eq!(place(from).map(|(revision, _)| revision), Some(push.rollout), "the push should come first");
     assert_eq!(watch.events, between);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rollback_goes_to_the_release_before() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let source = stage.release(&Recipe::good("release-2"))?;
-    let push = stage.push(&source, policy()).await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+async fn rollback_restores_the_previous_release() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let source = fixture.release(&Recipe::good("release-2"))?;
+    let push = fixture.push(&source, policy()).await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     let request = v1::RollbackRequest { service: SERVICE.into(), by: by("release 2 is ugly"), basis: None };
-    let back = client(stage.fleet.agents[1].address).await?.rollback(request).await?.into_inner();
-    let ended = stage.watch(&back).ended().await?;
+    let back = client(fixture.fleet.agents[1].address).await?.rollback(request).await?.into_inner();
+    let ended = fixture.watch(&back).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let status = stage.all_on(&id(&first)?).await?;
-    assert_eq!(stage.answers().await?, vec![id(&first)?; 3]);
+    let status = fixture.all_on(&id(&first)?).await?;
+    assert_eq!(fixture.answers().await?, vec![id(&first)?; 3]);
     assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "release 2 did not fail");
-    let history = stage.history_at(2).await?;
+    let history = fixture.history_at(2).await?;
     assert_eq!(history[0].kind(), v1::RolloutKind::Rollback, "{history:#?}");
-    assert_eq!(stage.migrations_of("release-1"), 1, "a migration is not run again");
+    assert_eq!(fixture.migrations_of("release-1"), 1, "a migration is not run again");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abort_takes_changed_hosts_back() -> Result<()> {
-    let (mut stage, first) = Stage::serving(3).await?;
-    let load = stage.load()?;
-    let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch(&push);
+async fn abort_reverts_updated_hosts() -> Result<()> {
+    let (mut fixture, first) = TestFleet::serving(3).await?;
+    let load = fixture.load()?;
+    let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch(&push);
     watch.until("a host settled", |event| event.kind == "host_settled").await?;
     let abort =
         v1::AbortRequest { service: SERVICE.into(), by: by("changed my mind"), leave: false, basis: None };
-    client(stage.fleet.agents[2].address).await?.abort(abort).await?;
-    // Who names no rollout while the fleet goes back means the one that was given up.
+    client(fixture.fleet.agents[2].address).await?.abort(abort).await?;
+    // During the rollback, a watch without a rollout id follows the aborted rollout.
     let unnamed = v1::WatchRequest { service: SERVICE.into(), rollout: None, after: None };
-    let mut unnamed = client(stage.fleet.agents[1].address).await?.watch(unnamed).await?.into_inner();
+    let mut unnamed = client(fixture.fleet.agents[1].address).await?.watch(unnamed).await?.into_inner();
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Aborted, 1), "{ended:#?}");
     let mut last = None;
@@ -272,23 +266,23 @@ async fn an_abort_takes_changed_hosts_back() -> Result<()> {
     }
     let Some(v1::watch_response::Item::Ended(seen)) = last else { anyhow::bail!("no end: {last:?}") };
     assert_eq!((seen.rollout, seen.outcome(), seen.exit_code), (push.rollout, v1::Outcome::Aborted, 1));
-    let status = stage.all_on(&id(&first)?).await?;
-    assert_eq!(stage.answers().await?, vec![id(&first)?; 3]);
-    assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "an aborted release is not condemned");
+    let status = fixture.all_on(&id(&first)?).await?;
+    assert_eq!(fixture.answers().await?, vec![id(&first)?; 3]);
+    assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "an aborted release is not quarantined");
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
-    let (mut stage, _) = Stage::serving(3).await?;
-    let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch(&push);
+async fn paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(3).await?;
+    let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch(&push);
     watch.until_phase(HostPhase::Starting).await?;
     let pause = v1::PauseRequest { service: SERVICE.into(), by: by("lunch") };
-    client(stage.fleet.agents[1].address).await?.pause(pause).await?;
+    client(fixture.fleet.agents[1].address).await?.pause(pause).await?;
     watch.until("the host in mid-step finished", |event| event.kind == "host_settled").await?;
     let waits = |status: &v1::StatusResponse| {
         hold(status, "paused")
@@ -296,16 +290,16 @@ async fn a_paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
             && rollout_word(status) == Some(RolloutWord::Rolling)
             && web(status).is_some_and(|web| web.slots.as_ref().is_some_and(|slots| slots.holders.is_empty()))
     };
-    let status = stage.fleet.wait_for("a hold says paused, and nobody has a slot", PATIENCE, waits).await?;
+    let status = fixture.fleet.wait_for("the rollout is paused and all slots are free", WAIT_TIMEOUT, waits).await?;
     let parts = &web(&status).and_then(|web| web.active.as_ref()).context("the rollout")?.parts;
     let changed = parts.iter().filter(|part| part.state() == v1::PartState::Changed).count();
     assert_eq!(changed, 1, "{parts:#?}");
     let resume = v1::ResumeRequest { service: SERVICE.into(), by: by("back") };
-    client(stage.fleet.agents[0].address).await?.resume(resume).await?;
+    client(fixture.fleet.agents[0].address).await?.resume(resume).await?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let paused = watch.events.iter().position(|event| event.kind == "paused").context("it was paused")?;
-    let resumed = watch.events.iter().position(|event| event.kind == "resumed").context("it was resumed")?;
+    let paused = watch.events.iter().position(|event| event.kind == "paused").context("a pause event")?;
+    let resumed = watch.events.iter().position(|event| event.kind == "resumed").context("a resume event")?;
     let granted = watch.events[paused..resumed].iter().filter(|event| event.kind == "granted").count();
     assert_eq!(granted, 0, "{}", watch.seen());
     Ok(())

@@ -1,59 +1,59 @@
-//! Who has the next turn when hosts die.
+//! Slot assignment when hosts die.
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, Outcome};
 use demo::{fleet::SERVICE, releases::Recipe};
-use tests::{Stage, by, client, hold, policy};
+use tests::{TestFleet, by, client, hold, policy};
 
-/// Lets another agent lead until it is one whose host has its turn after some and before others.
-async fn leader_amid(stage: &mut Stage) -> Result<usize> {
+/// Forces elections until the leader is neither the first nor the last host in rollout order.
+async fn elect_middle_host(fixture: &mut TestFleet) -> Result<usize> {
     for _ in 0..20 {
-        let leader = stage.leader().await?;
-        if (1..stage.fleet.agents.len() - 1).contains(&leader) {
+        let leader = fixture.leader().await?;
+        if (1..fixture.fleet.agents.len() - 1).contains(&leader) {
             return Ok(leader);
         }
-        stage.fleet.stop(leader).await?;
-        stage.another_leads(leader).await?;
-        stage.fleet.start(leader)?;
-        stage.wait_at(leader, "it is back", |status| !status.stale).await?;
+        fixture.fleet.stop(leader).await?;
+        fixture.wait_for_new_leader(leader).await?;
+        fixture.fleet.start(leader)?;
+        fixture.wait_at(leader, "the agent is back", |status| !status.stale).await?;
     }
-    anyhow::bail!("the first or the last host leads, whatever is stopped")
+    anyhow::bail!("every election was won by the first or last host")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn live_hosts_do_not_wait_for_the_slot_of_a_leader_that_died_before_its_turn() -> Result<()> {
-    let (mut stage, _) = Stage::serving(5).await?;
-    let leader = leader_amid(&mut stage).await?;
-    let dead = stage.fleet.agents[leader].host.clone();
-    let before = stage.fleet.agents[leader - 1].host.clone();
-    let source = stage.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
-    let push = stage.push(&source, policy()).await?;
-    let mut watch = stage.watch_without(&push, &[leader]);
-    let its_turn = |event: &v1::Event| {
+async fn dead_leader_is_not_granted_a_slot() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(5).await?;
+    let leader = elect_middle_host(&mut fixture).await?;
+    let dead = fixture.fleet.agents[leader].host.clone();
+    let before = fixture.fleet.agents[leader - 1].host.clone();
+    let source = fixture.release(&Recipe { start_ms: 600, ..Recipe::good("release-2") })?;
+    let push = fixture.push(&source, policy()).await?;
+    let mut watch = fixture.watch_without(&push, &[leader]);
+    let is_probing = |event: &v1::Event| {
         let moved = matches!(&event.detail, Some(v1::event::Detail::HostMoved(moved)) if moved.to() == HostPhase::Probing);
         moved && event.host.as_ref() == Some(&before)
     };
-    watch.until("the host before the leader's was probed", its_turn).await?;
-    stage.fleet.kill(leader)?;
-    stage.another_leads(leader).await?;
+    watch.until("the host before the leader's was probed", is_probing).await?;
+    fixture.fleet.kill(leader)?;
+    fixture.wait_for_new_leader(leader).await?;
 
-    // The dead one counts as out, which is all that there is room for. Taken out of the sum, it is in nobody's way: it holds no slot.
-    let witness = stage.other_than(&[leader])?;
-    let spent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
-    stage.wait_at(witness, "a hold names the dead host", spent).await?;
+    // The dead host uses up `max_unavailable`. It holds no slot, so excluding it unblocks the rollout.
+    let witness = fixture.other_than(&[leader])?;
+    let is_held = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
+    fixture.wait_at(witness, "a hold names the dead host", is_held).await?;
     let by = by("its disk is gone");
     let exclude = v1::HostRequest { service: SERVICE.into(), host: dead.clone(), by };
-    client(stage.fleet.agents[witness].address).await?.exclude_host(exclude).await?;
+    client(fixture.fleet.agents[witness].address).await?.exclude_host(exclude).await?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    let given =
+    let was_granted =
         watch.events.iter().any(|event| event.kind == "granted" && event.host.as_ref() == Some(&dead));
-    ensure!(!given, "{dead} was given a slot: {}", watch.seen());
+    ensure!(!was_granted, "{dead} was given a slot: {}", watch.seen());
 
-    stage.fleet.start(leader)?;
+    fixture.fleet.start(leader)?;
     let include = v1::HostRequest { service: SERVICE.into(), host: dead, by: tests::by("it has a new one") };
-    client(stage.fleet.agents[witness].address).await?.include_host(include).await?;
-    stage.all_on(&push.release.context("a release")?.id).await?;
+    client(fixture.fleet.agents[witness].address).await?.include_host(include).await?;
+    fixture.all_on(&push.release.context("a release")?.id).await?;
     Ok(())
 }

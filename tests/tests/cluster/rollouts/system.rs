@@ -1,4 +1,4 @@
-//! Roles, refusals and compatibility of system releases. These agents are not systemd's, so they refuse every release.
+//! Roles, refusals and compatibility of system releases. These agents run without systemd, so they refuse all of them.
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _};
 
@@ -6,64 +6,64 @@ use anyhow::Result;
 use api::v1::{self, reachability_client::ReachabilityClient};
 use demo::{programs::Released, trust};
 use serde_json::Value;
-use tests::{OneDaemon, Stage, done, ends_with};
+use tests::{AgentCommand, TestFleet, run_ok, expect_exit};
 
 const SYSTEM: &str = "[system]\nkind = 'script'\n";
 
-async fn started(mut stage: Stage) -> Result<Stage> {
-    for agent in &stage.fleet.agents {
-        OneDaemon::new(stage.agent_program(), &agent.config)
+async fn started(mut fixture: TestFleet) -> Result<TestFleet> {
+    for agent in &fixture.fleet.agents {
+        AgentCommand::new(fixture.agent_program(), &agent.config)
             .replace("[service.web]", &format!("{SYSTEM}[service.web]"))?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let hosts = stage.fleet.agents.len();
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let hosts = fixture.fleet.agents.len();
     let has_reported = |host: &&v1::HostStatus| host.system.as_ref().is_some_and(|it| it.kind == "script");
-    stage
+    fixture
         .wait_at(0, "all hosts have reported their system", |status| {
             status.system.iter().flat_map(|it| &it.hosts).filter(has_reported).count() == hosts
         })
         .await?;
-    Ok(stage)
+    Ok(fixture)
 }
 
-fn release(stage: &Stage) -> Result<String> {
-    let root = stage.dir().join("system-1");
+fn release(fixture: &TestFleet) -> Result<String> {
+    let root = fixture.dir().join("system-1");
     fs::create_dir_all(root.join("bin"))?;
     fs::write(root.join("bin/apply"), "#!/bin/sh\n")?;
     fs::set_permissions(root.join("bin/apply"), fs::Permissions::from_mode(0o755))?;
     Ok(root.display().to_string())
 }
 
-fn person(stage: &Stage, name: &str) -> Result<Vec<(String, String)>> {
-    let folder = stage.dir().join(name);
+fn person(fixture: &TestFleet, name: &str) -> Result<Vec<(String, String)>> {
+    let folder = fixture.dir().join(name);
     trust::person(name, &folder)?;
     Ok(vec![("DEPLOYINATOR_TLS".into(), folder.display().to_string())])
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_role_for_all_services_does_not_cover_the_system() -> Result<()> {
+async fn role_for_all_services_does_not_cover_the_system() -> Result<()> {
     let people = "[people.bob]\nrole = 'operator'\n[people.eve]\nrole = 'operator'\n\
                   [people.ci]\nrole = 'deployer'\nservices = ['@system']\n";
-    let mut stage = started(Stage::headless(3, people)?).await?;
-    let leader = stage.leader().await?;
-    let called = stage.other_than(&[leader])?;
-    stage.fleet.stop(called).await?;
+    let mut fixture = started(TestFleet::headless(3, people)?).await?;
+    let leader = fixture.leader().await?;
+    let called = fixture.other_than(&[leader])?;
+    fixture.fleet.stop(called).await?;
     // Only this agent lets eve change the system, so it is the leader that must refuse.
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[called].config)
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[called].config)
         .replace("[people.eve]", "[people.eve]\nservices = ['@system']")?;
-    stage.fleet.start(called)?;
-    stage.wait_at(called, "its roles differ", |status| status.other_roles.len() == 1).await?;
+    fixture.fleet.start(called)?;
+    fixture.wait_at(called, "the agent's roles differ", |status| status.other_roles.len() == 1).await?;
 
-    let push = format!("system push {}", release(&stage)?);
-    let bob = person(&stage, "bob")?;
-    let eve = person(&stage, "eve")?;
-    let ci = person(&stage, "ci")?;
-    ends_with(&stage, &ci, called, &format!("{push} --wait"), (3, "refuses this system")).await?;
-    ends_with(&stage, &ci, called, "system reboot", (5, "halted")).await?;
-    ends_with(&stage, &ci, called, "system reboot --witness", (5, "confirm each other")).await?;
-    ends_with(&stage, &ci, called, "restart", (5, "needs deployer of web")).await?;
+    let push = format!("system push {}", release(&fixture)?);
+    let bob = person(&fixture, "bob")?;
+    let eve = person(&fixture, "eve")?;
+    let ci = person(&fixture, "ci")?;
+    expect_exit(&fixture, &ci, called, &format!("{push} --wait"), (3, "refuses this system")).await?;
+    expect_exit(&fixture, &ci, called, "system reboot", (5, "halted")).await?;
+    expect_exit(&fixture, &ci, called, "system reboot --witness", (5, "confirm each other")).await?;
+    expect_exit(&fixture, &ci, called, "restart", (5, "needs deployer of web")).await?;
     let refused = (5, "with \"@system\" in people.");
     let exclude = "hosts exclude h1 --reason test --yes";
     for arguments in [
@@ -73,20 +73,20 @@ async fn a_role_for_all_services_does_not_cover_the_system() -> Result<()> {
         "system abort",
         &format!("{exclude} --service @system"),
     ] {
-        ends_with(&stage, &bob, called, arguments, refused).await?;
-        ends_with(&stage, &eve, called, arguments, refused).await?;
+        expect_exit(&fixture, &bob, called, arguments, refused).await?;
+        expect_exit(&fixture, &eve, called, arguments, refused).await?;
     }
-    ends_with(&stage, &bob, called, "system watch --witness", refused).await?;
-    ends_with(&stage, &bob, called, "system history", (0, "halted")).await?;
-    ends_with(&stage, &bob, called, exclude, (0, "@system is unchanged")).await?;
-    ends_with(&stage, &[], called, exclude, (0, "excluded from web, @system")).await?;
+    expect_exit(&fixture, &bob, called, "system watch --witness", refused).await?;
+    expect_exit(&fixture, &bob, called, "system history", (0, "halted")).await?;
+    expect_exit(&fixture, &bob, called, exclude, (0, "@system is unchanged")).await?;
+    expect_exit(&fixture, &[], called, exclude, (0, "excluded from web, @system")).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
-    let stage = started(Stage::plaintext(1).await?).await?;
-    let push = format!("system push {}", release(&stage)?);
+async fn system_and_service_commands_stay_separate() -> Result<()> {
+    let fixture = started(TestFleet::plaintext(1).await?).await?;
+    let push = format!("system push {}", release(&fixture)?);
     for (arguments, end) in [
         ("status --check", (0, "@system  no system release yet")),
         (&format!("{push} --dry-run"), (0, "no previous bin/apply on h1")),
@@ -101,24 +101,24 @@ async fn the_system_stays_out_of_the_way_of_a_service() -> Result<()> {
         ("hosts drain h1 --service @system", (5, "not to @system")),
         ("hosts list", (0, "@system ok (original)")),
     ] {
-        println!("{}", ends_with(&stage, &[], 0, arguments, end).await?);
+        println!("{}", expect_exit(&fixture, &[], 0, arguments, end).await?);
     }
-    let status: Value = serde_json::from_str(&done(&stage, &[0], "status --output json").await?)?;
+    let status: Value = serde_json::from_str(&run_ok(&fixture, &[0], "status --output json").await?)?;
     assert_eq!(status["services"].as_array().map(Vec::len), Some(1));
     assert_eq!(status["system"]["service"], "@system");
-    assert!(!done(&stage, &[0], "policy show").await?.contains("@system"));
+    assert!(!run_ok(&fixture, &[0], "policy show").await?.contains("@system"));
     Ok(())
 }
 
 tests::for_each_release!(below level 3: an_older_command_line_does_not_see_the_system);
 
 async fn an_older_command_line_does_not_see_the_system(released: Released) -> Result<()> {
-    let stage = started(Stage::plaintext(1).await?).await?;
-    let push = format!("system push {} --wait", release(&stage)?);
-    ends_with(&stage, &[], 0, &push, (3, "h1 refuses this system")).await?;
+    let fixture = started(TestFleet::plaintext(1).await?).await?;
+    let push = format!("system push {} --wait", release(&fixture)?);
+    expect_exit(&fixture, &[], 0, &push, (3, "h1 refuses this system")).await?;
     for arguments in ["status", "events", "locks list", "hosts list", "cluster show", "policy show"] {
         let mut old = tokio::process::Command::new(released.agent()?.with_file_name("deployinator"));
-        old.env_clear().env("DEPLOYINATOR_AGENTS", stage.fleet.agents[0].address.to_string());
+        old.env_clear().env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[0].address.to_string());
         let output = old.args(arguments.split(' ')).output().await?;
         let names_system = String::from_utf8_lossy(&output.stdout).contains("@system");
         assert!(output.status.success() && !names_system, "{arguments}: {output:?}");
@@ -128,10 +128,10 @@ async fn an_older_command_line_does_not_see_the_system(released: Released) -> Re
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
-    let stage = started(Stage::plaintext(3).await?).await?;
-    let cluster = stage.wait_at(0, "a status", |_| true).await?.cluster;
-    let bystander = TcpListener::bind((stage.fleet.agents[1].address.ip(), 0))?;
+async fn witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
+    let fixture = started(TestFleet::plaintext(3).await?).await?;
+    let cluster = fixture.wait_at(0, "a status", |_| true).await?.cluster;
+    let bystander = TcpListener::bind((fixture.fleet.agents[1].address.ip(), 0))?;
     bystander.set_nonblocking(true)?;
     let request = v1::CallBackRequest {
         cluster,
@@ -142,11 +142,11 @@ async fn a_witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
         ..Default::default()
     };
     let mut witness =
-        ReachabilityClient::connect(format!("http://{}", stage.fleet.agents[0].address)).await?;
+        ReachabilityClient::connect(format!("http://{}", fixture.fleet.agents[0].address)).await?;
     assert_eq!(witness.call_back(request.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
-    let request = v1::CallBackRequest { address: stage.fleet.agents[1].address.to_string(), ..request };
+    let request = v1::CallBackRequest { address: fixture.fleet.agents[1].address.to_string(), ..request };
     let answer =
-        tests::within("the witness knows h2", async || witness.call_back(request.clone()).await.ok()).await?;
+        tests::poll_until("the witness knows h2", async || witness.call_back(request.clone()).await.ok()).await?;
     assert!(answer.get_ref().failure().contains("has not asked"), "{answer:?}");
     assert!(bystander.accept().is_err(), "the witness connected to it");
     Ok(())

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{Stage, Web, done};
+use tests::{TestFleet, Web, run_ok};
 
 use super::{MARKUP, open, paste};
 use crate::browser::Browser;
@@ -16,44 +16,44 @@ const GATES: &str = "gate = [
 ]";
 
 /// Runs the first command that a section offers.
-async fn follow(stage: &Stage, browser: &Browser, section: &str, options: &str) -> Result<()> {
+async fn follow(fixture: &TestFleet, browser: &Browser, section: &str, options: &str) -> Result<()> {
     let command = browser.eval(&format!("$('{section} .command code').textContent")).await?;
-    paste(stage, &format!("{} {options}", command.as_str().context("a command")?.replace("WHY", "urgent")))
+    paste(fixture, &format!("{} {options}", command.as_str().context("a command")?.replace("WHY", "urgent")))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_pages_commands_take_a_rollout_through_its_gates_until_an_alarm_fires() -> Result<()> {
+async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
     let alarm = Web::start().await?;
     let url = alarm.url();
-    alarm.say("ok");
-    let mut stage = Stage::headless(3, &format!("[alarms]\nallow = ['{url}']\npoll = '200ms'\n"))?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("first")).await?;
+    alarm.set_body("ok");
+    let mut fixture = TestFleet::headless(3, &format!("[alarms]\nallow = ['{url}']\npoll = '200ms'\n"))?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("first")).await?;
     let tomorrow = humantime::format_rfc3339(SystemTime::now() + Duration::from_hours(24)).to_string();
     let gates = GATES.replace("TOMORROW", tomorrow.split_once('T').context("a date")?.0);
-    stage
+    fixture
         .set_policy(&format!(
             "{gates}\n[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'"
         ))
         .await?;
-    let (page, browser) = open(&stage, "").await?;
+    let (page, browser) = open(&fixture, "").await?;
 
     let reason = format!("incident 4711 {MARKUP} `deployinator stop web`");
-    assert!(stage.fleet.cli().args(["freeze", "--reason", &reason]).output()?.status.success());
+    assert!(fixture.fleet.cli().args(["freeze", "--reason", &reason]).output()?.status.success());
     browser.shows("#freeze", &reason).await?;
     browser.until("!$('main img') && $$('#freeze .command').length == 1").await?;
     browser.inspect("frozen").await?;
     browser.visit(&format!("{}services/web", page.url)).await?;
-    done(&stage, &[0], &format!("push {} web", stage.release(&Recipe::good("second"))?)).await?;
+    run_ok(&fixture, &[0], &format!("push {} web", fixture.release(&Recipe::good("second"))?)).await?;
     browser.shows("#attention-web", "frozen by").await?;
-    follow(&stage, &browser, "#freeze", "").await?;
+    follow(&fixture, &browser, "#freeze", "").await?;
 
     browser.shows("h1", "web is waiting for its time window").await?;
     browser.shows("[data-gate=holidays]", "00:00 Europe/Berlin").await?;
     browser.inspect("window").await?;
-    follow(&stage, &browser, "#waits", "--yes").await?;
+    follow(&fixture, &browser, "#waits", "--yes").await?;
     browser.shows("#attention-web", "review has 0 of 1").await?;
     browser.shows("[data-gate=holidays]", "Overridden").await?;
     browser.shows("[data-gate=errors]", "Quiet").await?;
@@ -61,7 +61,7 @@ async fn the_pages_commands_take_a_rollout_through_its_gates_until_an_alarm_fire
     browser.until("$('#phases .lane svg.bar:last-of-type').classList.contains('waiting')").await?;
     browser.until("!/fence|wave 0|availability/.test($('main').textContent)").await?;
     browser.inspect("approval").await?;
-    follow(&stage, &browser, "#attention-web", "").await?;
+    follow(&fixture, &browser, "#attention-web", "").await?;
     browser.shows(".step.warn", "Finish").await?;
 
     alarm.fail(true);

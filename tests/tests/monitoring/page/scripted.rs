@@ -73,7 +73,7 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
     web
 }
 
-/// Its events, without the first one.
+/// The rollout's events, without the first one.
 fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
     let mut steps = Vec::new();
     for number in 0..UPDATED + AT_ONCE {
@@ -122,7 +122,7 @@ async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_hosts_fit_on_a_few_screens() -> Result<()> {
+async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
     let (_agent, page, browser) = open("").await?;
     browser.shows("#services tbody tr:first-child", "600 of 1000 hosts").await?;
     browser.inspect("large-overview").await?;
@@ -138,7 +138,7 @@ async fn a_thousand_hosts_fit_on_a_few_screens() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
+async fn update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
     let (agent, _page, browser) = open("services/web").await?;
     browser.shows("#timeline", "starts partway").await?;
     browser.eval("(window.row = $('#hosts tbody tr:last-child')).querySelector('summary').focus()").await?;
@@ -159,7 +159,7 @@ async fn an_update_keeps_scroll_focus_selection_and_open_details() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_row_that_moves_keeps_the_focus() -> Result<()> {
+async fn row_that_moves_keeps_the_focus() -> Result<()> {
     let (agent, _page, browser) = open("").await?;
     browser.eval("$('#service-api a').focus()").await?;
     if let Some(Ok(status)) = &mut agent.script().status {

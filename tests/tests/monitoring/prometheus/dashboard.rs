@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tests::{Stage, done, enable_metrics, policy, service_pid, signal, within};
+use tests::{TestFleet, run_ok, enable_metrics, policy, service_pid, signal, poll_until};
 
 use super::{DASHBOARD, server::Prometheus};
 
@@ -64,17 +64,17 @@ async fn shows(prometheus: &Prometheus, title: &str, expected: &str) -> Result<(
     let panel = panel(title)?;
     let mut last = Vec::new();
     let what = format!("{title} shows {expected}");
-    let found = within(&what, async || {
+    let found = poll_until(&what, async || {
         let series = prometheus.query(query(&panel)).await.ok()?;
         last = series.iter().filter_map(|it| describe(&panel, it)).collect();
         (last == [expected]).then_some(())
     });
-    found.await.with_context(|| format!("it shows {last:?}"))
+    found.await.with_context(|| format!("the tile shows {last:?}"))
 }
 
 /// Without a mapping for null, Grafana uses the colour of the lowest threshold. The mode `name` hides the text.
 #[test]
-fn a_tile_without_data_is_neither_green_nor_blank() -> Result<()> {
+fn tile_without_data_is_neither_green_nor_blank() -> Result<()> {
     for tile in items(&dashboard()?["panels"]).filter(|it| it["type"] == "stat") {
         let title = &tile["title"];
         let defaults = &tile["fieldConfig"]["defaults"];
@@ -89,24 +89,24 @@ fn a_tile_without_data_is_neither_green_nor_blank() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_panels_follow_a_service_through_its_rollouts() -> Result<()> {
-    let mut stage = Stage::headless(1, "")?;
-    let targets = enable_metrics(&stage)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    let prometheus = Prometheus::start(&stage, &targets).await?;
+async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
+    let mut fixture = TestFleet::headless(1, "")?;
+    let targets = enable_metrics(&fixture)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    let prometheus = Prometheus::start(&fixture, &targets).await?;
     shows(&prometheus, "Services", "web: not deployed, text").await?;
     for title in [OUTCOME, "Running", "Duration of the last rollout", "Gates and alarms"] {
         shows(&prometheus, title, "web: none, text").await?;
     }
 
     for name in ["release-1", "release-2"] {
-        stage.serve(&Recipe { start_ms: 1_500, ..Recipe::good(name) }).await?;
+        fixture.serve(&Recipe { start_ms: 1_500, ..Recipe::good(name) }).await?;
     }
     shows(&prometheus, "Services", "web: healthy, green").await?;
     shows(&prometheus, OUTCOME, "web completed").await?;
-    let failing = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
-    stage.push(&failing, policy()).await?;
+    let failing = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
+    fixture.push(&failing, policy()).await?;
     shows(&prometheus, OUTCOME, "web rolled_back").await?;
     let failed_probes = panel("Failed probes")?;
     let failed_probes = query(&failed_probes);
@@ -116,8 +116,8 @@ async fn the_panels_follow_a_service_through_its_rollouts() -> Result<()> {
     let releases = prometheus.wait_for(query(&panel("Hosts by release")?)).await?;
     assert_eq!(releases["metric"]["short"].as_str().map(str::len), Some(12));
 
-    stage.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
-    done(&stage, &[0], "restart web").await?;
+    fixture.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
+    run_ok(&fixture, &[0], "restart web").await?;
     shows(&prometheus, "Gates and alarms", "web review: closed, orange").await?;
     shows(&prometheus, "Running", "web staging").await?;
     let annotations = dashboard()?["annotations"]["list"].take();
@@ -128,7 +128,7 @@ async fn the_panels_follow_a_service_through_its_rollouts() -> Result<()> {
         prometheus.wait_for(&format!("abs(time() - ({query}) / 1000) < 600")).await?;
     }
 
-    let pid = Pid::from_raw(service_pid(&stage.fleet.agents[0])?.try_into()?).context("a pid")?;
+    let pid = Pid::from_raw(service_pid(&fixture.fleet.agents[0])?.try_into()?).context("a pid")?;
     signal(pid, Signal::STOP)?;
     prometheus.wait_for(&format!("{failed_probes} > 0")).await?;
     shows(&prometheus, "Services", "web: down, red").await?;

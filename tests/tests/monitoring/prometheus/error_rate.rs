@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use demo::{load::Load, releases::Recipe};
 use rustix::process::Signal;
-use tests::{PATIENCE, Stage, code_block, code_blocks, done, ends_with, says, within};
+use tests::{WAIT_TIMEOUT, TestFleet, code_block, code_blocks, run_ok, expect_exit, wait_for_output, poll_until};
 use tokio::{process::Command, time::timeout};
 
 use super::server::Prometheus;
@@ -14,9 +14,9 @@ const GATES: &str = include_str!("../../../../docs/examples/gates-and-alarms.md"
 const ALARMS: &str = include_str!("../../../../docs/reference/alarms.md");
 
 /// Forwarded calls need the real clock, so the window is always open. The cluster tests use it unchanged.
-fn adapt(stage: &Stage, example: &str) -> String {
+fn adapt(fixture: &TestFleet, example: &str) -> String {
     example
-        .replace("prometheus:9090", &Prometheus::address(stage).to_string())
+        .replace("prometheus:9090", &Prometheus::address(fixture).to_string())
         .replace("[alarms]", "[alarms]\npoll = '200ms'")
         .replace("open = [", "open = ['Mon-Sun', ")
         .replace("closed = [", "# closed = [")
@@ -25,32 +25,32 @@ fn adapt(stage: &Stage, example: &str) -> String {
 }
 
 /// Three hosts under load, after the guide's first step.
-async fn serving() -> Result<(Stage, Prometheus, Load)> {
-    let (stage, _) = Stage::serving(3).await?;
-    let tables = adapt(&stage, code_block(GATES, "Set up")?);
-    for (number, agent) in stage.fleet.agents.iter().enumerate() {
+async fn serving() -> Result<(TestFleet, Prometheus, Load)> {
+    let (fixture, _) = TestFleet::serving(3).await?;
+    let tables = adapt(&fixture, code_block(GATES, "Set up")?);
+    for (number, agent) in fixture.fleet.agents.iter().enumerate() {
         fs::write(&agent.config, fs::read_to_string(&agent.config)? + &tables)?;
-        stage.fleet.signal(number, Signal::HUP)?;
-        let ann = stage.person("ann")?;
-        within("it has reloaded", async || {
-            ends_with(&stage, &ann, number, "whoami", (0, "operator")).await.ok()
+        fixture.fleet.signal(number, Signal::HUP)?;
+        let ann = fixture.person("ann")?;
+        poll_until("the agent has reloaded", async || {
+            expect_exit(&fixture, &ann, number, "whoami", (0, "operator")).await.ok()
         })
         .await?;
     }
-    let load = stage.load()?;
-    let prometheus = Prometheus::of_service(&stage).await?;
+    let load = fixture.load()?;
+    let prometheus = Prometheus::of_service(&fixture).await?;
     prometheus.wait_for("count(rate(http_requests_total[5s]) > 0) == 3").await?;
-    Ok((stage, prometheus, load))
+    Ok((fixture, prometheus, load))
 }
 
 /// Runs commands as this person, in the folder of the releases, and checks the exit code.
-async fn shell(stage: &Stage, person: &str, script: &str, code: i32) -> Result<String> {
+async fn shell(fixture: &TestFleet, person: &str, script: &str, code: i32) -> Result<String> {
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(stage.dir().join("pushed"));
-    shell.env_clear().env("PATH", stage.agent_program().parent().context("a folder")?);
-    shell.env("DEPLOYINATOR_AGENTS", stage.fleet.addresses().join(","));
-    shell.env("HOME", stage.dir()).env("USER", person).envs(stage.person(person)?);
-    let output = timeout(2 * PATIENCE, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+    shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(fixture.dir().join("pushed"));
+    shell.env_clear().env("PATH", fixture.agent_program().parent().context("a folder")?);
+    shell.env("DEPLOYINATOR_AGENTS", fixture.fleet.addresses().join(","));
+    shell.env("HOME", fixture.dir()).env("USER", person).envs(fixture.person(person)?);
+    let output = timeout(2 * WAIT_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
     let output = output.with_context(|| script.to_owned())??;
     let text = String::from_utf8(output.stdout)?;
     println!("{person}$ {script}\n{text}");
@@ -59,57 +59,57 @@ async fn shell(stage: &Stage, person: &str, script: &str, code: i32) -> Result<S
 }
 
 /// Pushes a release that fails every request but passes its health check.
-async fn bad_release_is_rolled_back_after_its_canary(stage: &Stage) -> Result<()> {
-    let before = stage.answers().await?;
-    let load = stage.load()?;
-    stage.release(&Recipe { first: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
-    let output = shell(stage, "ci", "deployinator push ./bad web --wait", 1).await?;
+async fn bad_release_is_rolled_back_after_its_canary(fixture: &TestFleet) -> Result<()> {
+    let before = fixture.answers().await?;
+    let load = fixture.load()?;
+    fixture.release(&Recipe { first: "export DEMO_BAD=requests".into(), ..Recipe::good("bad") })?;
+    let output = shell(fixture, "ci", "deployinator push ./bad web --wait", 1).await?;
     assert!(output.contains("rolled back") && output.contains("alarm errors fired"), "{output}");
-    assert_eq!(stage.answers().await?, before);
+    assert_eq!(fixture.answers().await?, before);
     assert!(load.stop().await.reasons.keys().any(|reason| reason.contains("500")));
 
-    let push = stage.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("a rollback")?;
-    let events = stage.events_at(0).await?;
+    let push = fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("a rollback")?;
+    let events = fixture.events_at(0).await?;
     assert_eq!(events.iter().filter(|it| it.rollout == Some(push) && it.kind == "granted").count(), 1);
     assert!(events.iter().all(|it| it.kind != "quarantined" && it.kind != "host_failed"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_guides_policy_passes_an_approved_release_and_rolls_back_one_that_fails_requests() -> Result<()> {
-    let (stage, _prometheus, load) = serving().await?;
+async fn guide_policy_passes_good_and_reverts_bad_release() -> Result<()> {
+    let (fixture, _prometheus, load) = serving().await?;
     let [_, policy, set, push, approve] =
         [code_blocks(GATES, "Set up"), code_blocks(GATES, "Release")].concat()[..]
     else {
         bail!("the guide has other steps");
     };
-    stage.release(&Recipe::good("release"))?;
-    shell(&stage, "ann", "deployinator policy show web > policy.toml", 0).await?;
-    let file = stage.dir().join("pushed/policy.toml");
-    fs::write(&file, fs::read_to_string(&file)? + &adapt(&stage, policy))?;
-    let preview = shell(&stage, "ann", set, 3).await?;
+    fixture.release(&Recipe::good("release"))?;
+    shell(&fixture, "ann", "deployinator policy show web > policy.toml", 0).await?;
+    let file = fixture.dir().join("pushed/policy.toml");
+    fs::write(&file, fs::read_to_string(&file)? + &adapt(&fixture, policy))?;
+    let preview = shell(&fixture, "ann", set, 3).await?;
     assert!(["office-hours", "review", "errors"].iter().all(|name| preview.contains(name)));
 
-    let held = shell(&stage, "ci", push, 3).await?;
-    let approve = approve.replace("r57", &format!("r{}", stage.history_at(0).await?[0].id));
+    let held = shell(&fixture, "ci", push, 3).await?;
+    let approve = approve.replace("r57", &format!("r{}", fixture.history_at(0).await?[0].id));
     assert!(held.contains(approve.lines().next().context("a command")?));
-    shell(&stage, "bob", &approve, 0).await?;
+    shell(&fixture, "bob", &approve, 0).await?;
     assert_eq!(load.snapshot().failed, 0);
 
-    bad_release_is_rolled_back_after_its_canary(&stage).await
+    bad_release_is_rolled_back_after_its_canary(&fixture).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_alarm_on_changed_hosts_stops_a_bad_canary_and_holds_a_good_one_without_traffic() -> Result<()> {
-    let (stage, prometheus, load) = serving().await?;
-    stage.set_policy(&(adapt(&stage, code_block(ALARMS, "Prometheus")?) + "lasting = '4s'")).await?;
-    bad_release_is_rolled_back_after_its_canary(&stage).await?;
+async fn canary_alarm_reverts_errors_and_waits_for_traffic() -> Result<()> {
+    let (fixture, prometheus, load) = serving().await?;
+    fixture.set_policy(&(adapt(&fixture, code_block(ALARMS, "Prometheus")?) + "lasting = '4s'")).await?;
+    bad_release_is_rolled_back_after_its_canary(&fixture).await?;
 
     load.stop().await;
     prometheus.wait_for("sum(rate(http_requests_total[5s])) == 0").await?;
-    stage.release(&Recipe::good("release"))?;
-    shell(&stage, "ci", code_block(GATES, "Release")?, 3).await?;
-    says(&stage, "status", "alarm errors is unknown").await?;
-    let _load = stage.load()?;
-    done(&stage, &[0], "watch web").await.map(drop)
+    fixture.release(&Recipe::good("release"))?;
+    shell(&fixture, "ci", code_block(GATES, "Release")?, 3).await?;
+    wait_for_output(&fixture, "status", "alarm errors is unknown").await?;
+    let _load = fixture.load()?;
+    run_ok(&fixture, &[0], "watch web").await.map(drop)
 }

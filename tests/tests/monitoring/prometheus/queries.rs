@@ -2,25 +2,25 @@
 
 use anyhow::Result;
 use demo::releases::Recipe;
-use tests::{OneDaemon, Stage, alarm_is_unknown, enable_metrics, push_with_policy};
+use tests::{AgentCommand, TestFleet, alarm_is_unknown, enable_metrics, push_with_policy};
 
 use super::server::Prometheus;
 
 const GUIDE: &str = include_str!("../../../../docs/reference/alarms.md");
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_query_without_one_number_is_unknown_with_its_reason() -> Result<()> {
-    let mut stage = Stage::headless(3, "[alarms]\npoll = '500ms'\n")?;
-    let targets = enable_metrics(&stage)?;
-    let url = format!("http://{}", Prometheus::address(&stage));
-    for agent in &stage.fleet.agents {
-        OneDaemon::new(stage.agent_program(), &agent.config)
+async fn invalid_query_results_are_unknown_with_reasons() -> Result<()> {
+    let mut fixture = TestFleet::headless(3, "[alarms]\npoll = '500ms'\n")?;
+    let targets = enable_metrics(&fixture)?;
+    let url = format!("http://{}", Prometheus::address(&fixture));
+    for agent in &fixture.fleet.agents {
+        AgentCommand::new(fixture.agent_program(), &agent.config)
             .replace("[alarms]", &format!("[alarms]\nallow = ['{url}']"))?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    let _prometheus = Prometheus::start(&stage, &targets).await?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    let _prometheus = Prometheus::start(&fixture, &targets).await?;
 
     // All use `$changed`, so an unknown reading holds only after the canary.
     let mut cases = vec![
@@ -36,15 +36,15 @@ async fn each_query_without_one_number_is_unknown_with_its_reason() -> Result<()
     let alarms = cases.iter().enumerate().map(|(number, (query, _))| {
         format!("[[alarm]]\nname = 'query{number}'\nprometheus = '{url}'\nquery = '''{query}'''\n")
     });
-    push_with_policy(&stage, "release-2", &alarms.collect::<String>()).await?;
-    alarm_is_unknown(&stage, "query0").await?;
+    push_with_policy(&fixture, "release-2", &alarms.collect::<String>()).await?;
+    alarm_is_unknown(&fixture, "query0").await?;
     for (number, (query, cause)) in cases.into_iter().enumerate() {
         let name = format!("query{number}");
         let is_shown = |status: &api::v1::StatusResponse| {
             let mut holds = status.services.iter().flat_map(|service| &service.holds);
             holds.any(|hold| hold.text.contains(&name) && hold.text.contains(cause))
         };
-        stage.wait_at(0, query, is_shown).await?;
+        fixture.wait_at(0, query, is_shown).await?;
     }
     Ok(())
 }

@@ -10,14 +10,14 @@ use std::{
 use anyhow::Result;
 use demo::releases::{Bad, Recipe};
 use model::fleet::SUPPORTED_LEVEL;
-use tests::{OneDaemon, Stage, done, enable_metrics, policy, says, scrape};
+use tests::{AgentCommand, TestFleet, run_ok, enable_metrics, policy, wait_for_output, scrape};
 
 use super::{
     REFERENCE, RULES, dashboard,
     server::{Prometheus, promtool},
 };
 
-/// True of [`busy_fleet`].
+/// Queries that must each return a series for [`busy_fleet`].
 const FACTS: [&str; 18] = [
     "deployinator_frozen == 1 and deployinator_frozen_seconds > 0 < 600",
     "deployinator_gate_state{service='web', gate='review', state='closed'}",
@@ -39,43 +39,44 @@ const FACTS: [&str; 18] = [
     "process_resident_memory_bytes > 1e6 < 1e9 and time() - process_start_time_seconds > 0 < 600",
 ];
 
-/// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a broken channel and a receiver that is down.
-async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
-    let mut stage = Stage::set(2).await?;
-    let url = stage.dir().join("url");
-    let channel = stage.dir().join("channel");
-    fs::write(&url, format!("http://{}:7199/private-token", stage.fleet.agents[0].address.ip()))?;
+/// Two hosts in a rollout that overrides a freeze, with a pending contract, system releases, a broken channel
+/// and a receiver that is down.
+async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
+    let mut fixture = TestFleet::new(2).await?;
+    let url = fixture.dir().join("url");
+    let channel = fixture.dir().join("channel");
+    fs::write(&url, format!("http://{}:7199/private-token", fixture.fleet.agents[0].address.ip()))?;
     fs::create_dir(&channel)?;
     let tables = format!(
         "[system]\nkind = 'script'\n[notify.team]\nformat = 'slack'\nurl_file = {url:?}\n\
          [service.web]\nchannel.url = 'file:{}'",
         channel.display()
     );
-    for agent in &stage.fleet.agents {
-        OneDaemon::new(stage.agent_program(), &agent.config).replace("[service.web]", &tables)?;
+    for agent in &fixture.fleet.agents {
+        AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &tables)?;
     }
-    let targets = enable_metrics(&stage)?;
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    says(&stage, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
+    let targets = enable_metrics(&fixture)?;
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    wait_for_output(&fixture, "cluster show", &format!("level {SUPPORTED_LEVEL}")).await?;
 
     let release = |recipe: &Recipe| {
-        let root = stage.release(recipe)?;
+        let root = fixture.release(recipe)?;
         fs::write(format!("{root}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
         fs::write(format!("{root}/bin/contract"), "#!/bin/sh\n")?;
         fs::set_permissions(format!("{root}/bin/contract"), fs::Permissions::from_mode(0o755))?;
         anyhow::Ok(root)
     };
-    let first = stage.push(&release(&Recipe::good("release-1"))?, policy()).await?;
-    assert_eq!(stage.watch(&first).ended().await?.exit_code, 0);
+    let first = fixture.push(&release(&Recipe::good("release-1"))?, policy()).await?;
+    assert_eq!(fixture.watch(&first).ended().await?.exit_code, 0);
     let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
-    stage
+    fixture
         .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")
         .await?;
-    done(&stage, &[0], "freeze --reason private-token").await?;
-    done(&stage, &[0], &format!("push {unhealthy} web")).await?;
-    done(&stage, &[0], "gate open freeze --service web --reason private-token --yes").await?;
-    Ok((stage, targets))
+    run_ok(&fixture, &[0], "freeze --reason private-token").await?;
+    run_ok(&fixture, &[0], &format!("push {unhealthy} web")).await?;
+    run_ok(&fixture, &[0], "gate open freeze --service web --reason private-token --yes").await?;
+    Ok((fixture, targets))
 }
 
 fn metric_names(text: &str) -> BTreeSet<&str> {
@@ -84,15 +85,15 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fleet_exports_the_documented_metrics_and_fills_every_panel() -> Result<()> {
-    let (mut stage, targets) = busy_fleet().await?;
-    let prometheus = Prometheus::start(&stage, &targets).await?;
+async fn exported_metrics_match_docs_and_dashboard() -> Result<()> {
+    let (mut fixture, targets) = busy_fleet().await?;
+    let prometheus = Prometheus::start(&fixture, &targets).await?;
     for query in FACTS.map(str::to_owned).into_iter().chain(dashboard::queries()?) {
         prometheus.wait_for(&query).await?;
     }
 
     let mut exported = String::new();
-    let file = stage.dir().join("metrics");
+    let file = fixture.dir().join("metrics");
     for target in targets {
         let text = scrape(target).await?;
         fs::write(&file, &text)?;
@@ -104,6 +105,6 @@ async fn a_fleet_exports_the_documented_metrics_and_fills_every_panel() -> Resul
     assert_eq!(names, metric_names(REFERENCE));
     assert_eq!(metric_names(RULES).difference(&names).next(), None);
 
-    drop(stage.balancer.take());
+    drop(fixture.balancer.take());
     prometheus.wait_for("deployinator_outside_errors_total{what='balancer'} > 0").await.map(drop)
 }

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use demo::fleet::SERVICE_PORT;
 use serde_json::{Value, json};
-use tests::{Stage, http, within};
+use tests::{TestFleet, http, poll_until};
 
 use super::{GUIDE, RULES};
 
@@ -24,36 +24,36 @@ pub(super) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with the guide's configuration and the packaged rules, both with shorter durations.
-    pub(super) async fn start(stage: &Stage, targets: &[SocketAddr]) -> Result<Self> {
-        let dir = stage.dir().join("prometheus");
+    /// Starts a server with the guide's configuration and the packaged rules, both with shorter durations.
+    pub(super) async fn start(fixture: &TestFleet, targets: &[SocketAddr]) -> Result<Self> {
+        let dir = fixture.dir().join("prometheus");
         fs::create_dir(&dir)?;
         let shorten = |line: &str| match line.split_once(" for: ") {
             Some((indent, _)) => format!("{indent} for: 2s\n"),
             None => line.replace("[2m]", ELECTION_WINDOW) + "\n",
         };
         fs::write(dir.join("rules.yaml"), RULES.lines().map(shorten).collect::<String>())?;
-        Self::run(stage, &dir, &configuration(targets)?, targets.len()).await
+        Self::run(fixture, &dir, &configuration(targets)?, targets.len()).await
     }
 
-    /// Starts one that scrapes the service instead of the agents.
-    pub(super) async fn of_service(stage: &Stage) -> Result<Self> {
-        let dir = stage.dir().join("prometheus");
+    /// Starts a server that scrapes the service instead of the agents.
+    pub(super) async fn of_service(fixture: &TestFleet) -> Result<Self> {
+        let dir = fixture.dir().join("prometheus");
         fs::create_dir(&dir)?;
         let targets: Vec<_> =
-            stage.fleet.agents.iter().map(|it| SocketAddr::new(it.address.ip(), SERVICE_PORT)).collect();
+            fixture.fleet.agents.iter().map(|it| SocketAddr::new(it.address.ip(), SERVICE_PORT)).collect();
         let job = json!({ "job_name": "web", "scrape_interval": "500ms", "static_configs": [{ "targets": targets }] });
-        Self::run(stage, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len()).await
+        Self::run(fixture, &dir, &json!({ "scrape_configs": [job] }).to_string(), targets.len()).await
     }
 
-    /// Each stage has its own loopback addresses.
-    pub(super) fn address(stage: &Stage) -> SocketAddr {
-        SocketAddr::new(stage.fleet.agents[0].address.ip(), 7190)
+    /// Each fixture has its own loopback addresses.
+    pub(super) fn address(fixture: &TestFleet) -> SocketAddr {
+        SocketAddr::new(fixture.fleet.agents[0].address.ip(), 7190)
     }
 
-    async fn run(stage: &Stage, dir: &Path, configuration: &str, targets: usize) -> Result<Self> {
+    async fn run(fixture: &TestFleet, dir: &Path, configuration: &str, targets: usize) -> Result<Self> {
         fs::write(dir.join("prometheus.yml"), configuration)?;
-        let address = Self::address(stage);
+        let address = Self::address(fixture);
         let mut command = Command::new("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
         command.arg(format!("--web.listen-address={address}"));
@@ -76,7 +76,7 @@ impl Prometheus {
     /// Waits until a query returns a series, and returns the first.
     pub(super) async fn wait_for(&self, query: &str) -> Result<Value> {
         let mut last = Ok(Vec::new());
-        let found = within(query, async || {
+        let found = poll_until(query, async || {
             last = self.query(query).await;
             last.as_ref().ok()?.first().cloned()
         });

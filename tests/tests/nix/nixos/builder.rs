@@ -5,12 +5,12 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
-use super::{Bench, ROOT, said};
-use crate::nixery::{Recipe, hash, text};
+use super::{NixosFixture, ROOT, stdout_of};
+use crate::test_nix::{Recipe, hash, text};
 
 const RUNNER: &str = "services.github-runners.deployinator";
 
-fn builder(bench: &Bench, more: &str) -> String {
+fn builder(fixture: &NixosFixture, more: &str) -> String {
     format!(
         r#"{{
           imports = [ {ROOT}/nixos/builder.nix ];
@@ -20,76 +20,76 @@ fn builder(bench: &Bench, more: &str) -> String {
           }};
           {more}
         }}"#,
-        bench.nixery.cache()
+        fixture.nix.cache()
     )
 }
 
 #[test]
-fn a_builder_publishes_what_it_has_signed_and_then_names_it_in_the_channel() -> Result<()> {
-    let bench = Bench::new()?;
-    let nixery = &bench.nixery;
-    let module = builder(&bench, "");
-    let runner = bench.evaluated(&module, "services.github-runners.deployinator")?;
+fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let nix = &fixture.nix;
+    let module = builder(&fixture, "");
+    let runner = fixture.evaluated(&module, "services.github-runners.deployinator")?;
     assert_eq!(runner["url"], "https://github.com/acme");
-    let secrets = bench.evaluated(&module, "systemd.services.deployinator-builder-secrets")?;
+    let secrets = fixture.evaluated(&module, "systemd.services.deployinator-builder-secrets")?;
     assert_eq!(secrets["requiredBy"], json!(["github-runner-deployinator.service"]));
 
-    // In place of AWS' command line: it keeps what it gets, or says a secret.
-    let sent = nixery.path("sent");
-    let run = nixery.path("run");
+    // A fake AWS CLI, which prints a secret or records its arguments and input.
+    let sent = nix.path("sent");
+    let run = nix.path("run");
     fs::create_dir_all(&run)?;
     let aws = format!(
         "[ $1 = ssm ] && echo \"secret of $5\" && exit\necho \"$@\" > {0}; cat >> {0}",
         sent.display()
     );
-    let path = bench.fake("aws", &aws)?;
+    let path = fixture.fake("aws", &aws)?;
 
     let script =
         secrets["script"].as_str().context("a script")?.replace("/run/deployinator-builder", text(&run));
-    said(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
+    stdout_of(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
     assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
     assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
 
-    let publish = bench.built(&module, "services.github-runners.deployinator.extraPackages")?;
-    let release = nixery.build(&Recipe { serve: "exit".into(), ..Recipe::default() });
-    let link = nixery.path("result");
+    let publish = fixture.built(&module, "services.github-runners.deployinator.extraPackages")?;
+    let release = nix.build(&Recipe { serve: "exit".into(), ..Recipe::default() });
+    let link = nix.path("result");
     std::os::unix::fs::symlink(&release, &link)?;
-    let publish = |words: &[&str]| {
-        let mut command = nixery.command(&format!("{publish}/bin/deployinator-publish"));
-        command.env("PATH", &path).env("SIGNING_KEY", nixery.path("cache-1.sec")).env("GITHUB_SHA", "1a2b");
-        command.env_remove("GITHUB_RUN_ID").env_remove("GITHUB_ACTOR").args(words).output()
+    let publish = |arguments: &[&str]| {
+        let mut command = nix.command(&format!("{publish}/bin/deployinator-publish"));
+        command.env("PATH", &path).env("SIGNING_KEY", nix.path("cache-1.sec")).env("GITHUB_SHA", "1a2b");
+        command.env_remove("GITHUB_RUN_ID").env_remove("GITHUB_ACTOR").args(arguments).output()
     };
     let link = text(&link);
-    said(publish(&[link])?)?;
-    let about = fs::read_to_string(nixery.path("cache").join(format!("{}.narinfo", hash(&release))))?;
-    ensure!(about.contains("\nSig: cache-1:") && about.contains("\nCompression: zstd"), "{about}");
+    stdout_of(publish(&[link])?)?;
+    let narinfo = fs::read_to_string(nix.path("cache").join(format!("{}.narinfo", hash(&release))))?;
+    ensure!(narinfo.contains("\nSig: cache-1:") && narinfo.contains("\nCompression: zstd"), "{narinfo}");
     let named = format!("{{\"path\":\"{release}\",\"git_rev\":\"1a2b\"}}\n");
     assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/web\n{named}"));
 
     // In the form of Terraform's output, which names the region.
-    said(publish(&["--channel", "s3://releases/jobs?region=eu-west-1", link])?)?;
+    stdout_of(publish(&["--channel", "s3://releases/jobs?region=eu-west-1", link])?)?;
     assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/jobs\n{named}"));
 
     fs::remove_file(&sent)?;
-    let other = nixery.build(&Recipe { serve: "exit 0".into(), ..Recipe::default() });
-    said(publish(&["--no-channel", &other])?)?;
-    assert!(nixery.path("cache").join(format!("{}.narinfo", hash(&other))).exists());
-    assert!(!sent.exists(), "it wrote the channel");
+    let other = nix.build(&Recipe { serve: "exit 0".into(), ..Recipe::default() });
+    stdout_of(publish(&["--no-channel", &other])?)?;
+    assert!(nix.path("cache").join(format!("{}.narinfo", hash(&other))).exists());
+    assert!(!sent.exists(), "--no-channel wrote the channel");
 
-    for words in [&[link, "another"][..], &["--channel"], &["--channel", link], &["--channel", "jobs", link]]
+    for arguments in [&[link, "another"][..], &["--channel"], &["--channel", link], &["--channel", "jobs", link]]
     {
-        let refused = publish(words)?;
+        let refused = publish(arguments)?;
         assert_eq!(refused.status.code(), Some(64), "{refused:?}");
     }
     Ok(())
 }
 
 #[test]
-fn a_runner_has_the_name_of_its_host_and_builds_flakes_on_the_disk() -> Result<()> {
-    let bench = Bench::new()?;
-    let module = builder(&bench, "");
+fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let module = builder(&fixture, "");
     // Building it also runs ShellCheck on its scripts.
-    let system = bench.system(&module)?;
+    let system = fixture.system(&module)?;
     let unit = fs::read_to_string(format!("{system}/etc/systemd/system/github-runner-deployinator.service"))?;
     for expected in [
         " configure https://github.com/acme %H\n",
@@ -99,22 +99,22 @@ fn a_runner_has_the_name_of_its_host_and_builds_flakes_on_the_disk() -> Result<(
     ] {
         assert!(unit.contains(expected), "{expected} is not in {unit}");
     }
-    assert_eq!(bench.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
-    let options = bench.evaluated(&module, "nix.extraOptions")?;
+    assert_eq!(fixture.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
+    let options = fixture.evaluated(&module, "nix.extraOptions")?;
     assert_eq!(options, "extra-experimental-features = nix-command flakes");
 
-    let own = builder(&bench, &format!(r#"{RUNNER} = {{ name = "a"; user = "b"; workDir = "/c"; }};"#));
-    let runner = bench.evaluated(&own, RUNNER)?;
+    let own = builder(&fixture, &format!(r#"{RUNNER} = {{ name = "a"; user = "b"; workDir = "/c"; }};"#));
+    let runner = fixture.evaluated(&own, RUNNER)?;
     assert_eq!([&runner["name"], &runner["user"], &runner["workDir"]], ["a", "b", "/c"]);
     Ok(())
 }
 
 #[test]
-fn the_builder_of_terraform_updates_itself_and_has_a_name_and_a_label() -> Result<()> {
-    let bench = Bench::new()?;
+fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let template = fs::read_to_string(format!("{ROOT}/terraform/builder/userdata.sh.tftpl"))?;
     let (_, rest) = template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("a file")?;
-    let (module, _) = rest.split_once("END_OF_FILE").context("its end")?;
+    let (module, _) = rest.split_once("END_OF_FILE").context("the end of the file")?;
     // Each variable stands for its own name.
     let module = module
         .replace("%{ if cli_source != null ~}", "")
@@ -124,10 +124,10 @@ fn the_builder_of_terraform_updates_itself_and_has_a_name_and_a_label() -> Resul
         .replace("}\"", "\"")
         .replace("./image.nix", "")
         .replace("./deployinator/", &format!("{ROOT}/nixos/"));
-    assert_eq!(bench.evaluated(&module, "system.autoUpgrade.enable")?, json!(true));
-    let runner = bench.evaluated(&module, RUNNER)?;
+    assert_eq!(fixture.evaluated(&module, "system.autoUpgrade.enable")?, json!(true));
+    let runner = fixture.evaluated(&module, RUNNER)?;
     assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
     assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
-    assert_eq!(runner["extraPackages"][1], text(&bench.nixery.path("programs")), "the CLI is on its PATH");
+    assert_eq!(runner["extraPackages"][1], text(&fixture.nix.path("programs")), "the CLI is on its PATH");
     Ok(())
 }

@@ -5,13 +5,13 @@ use std::fs;
 use anyhow::Result;
 use serde_json::json;
 
-use super::{Bench, FILE, LISTEN, STORE, WEB, host};
-use crate::nixery::text;
+use super::{NixosFixture, FILE, LISTEN, STORE, WEB, host};
+use crate::test_nix::text;
 
 #[test]
-fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Result<()> {
-    let bench = Bench::new()?;
-    let secret = bench.nixery.path("private");
+fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let secret = fixture.nix.path("private");
     fs::write(&secret, "PASSWORD=made-up\n")?;
     let module = |setting: &str, value: &str| {
         let setting = setting.replace('@', value);
@@ -26,11 +26,11 @@ fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Res
         ("notify.team.url_file", "notify.team.url_file = @;"),
         ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {
-        bench.refuses(&module(setting, text(&secret)), &[key, "in quotes"])?;
+        fixture.refuses(&module(setting, text(&secret)), &[key, "in quotes"])?;
         // A store path in quotes is the user's own choice.
-        bench.evaluated(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), FILE)?;
+        fixture.evaluated(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), FILE)?;
     }
-    for entry in fs::read_dir(bench.nixery.store_dir())? {
+    for entry in fs::read_dir(fixture.nix.store_dir())? {
         let path = entry?.path();
         assert!(!text(&path).ends_with("-private"), "{} is in the store", path.display());
     }
@@ -38,8 +38,8 @@ fn nix_paths_to_secrets_are_refused_before_they_are_copied_to_the_store() -> Res
 }
 
 #[test]
-fn settings_that_need_aws_fail_the_build_with_a_package_without_it() -> Result<()> {
-    let bench = Bench::new()?;
+fn aws_settings_need_a_package_with_aws() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let with = |more: &str| host(&[LISTEN, STORE, WEB, more].concat(), "");
     let on_ec2 = with("people.ann.role = \"admin\";");
     let on_ec2 = format!(
@@ -53,69 +53,69 @@ fn settings_that_need_aws_fail_the_build_with_a_package_without_it() -> Result<(
         with("service.web.channel.url = \"s3://releases/web/stable\";"),
         with("service.web.secrets.TOKEN = \"ssm:/web/token\";"),
     ] {
-        bench.refuses(&module, &["AWS", "10-nixos.toml.drv"])?;
+        fixture.refuses(&module, &["AWS", "10-nixos.toml.drv"])?;
     }
     Ok(())
 }
 
 #[test]
-fn a_default_of_another_module_overrides_the_path_of_a_service() -> Result<()> {
-    let bench = Bench::new()?;
+fn mk_default_overrides_a_services_path() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let module = host(
         &[LISTEN, STORE, WEB, "service.web.environment.PATH = lib.mkDefault \"/opt/bin\";"].concat(),
         "",
     );
-    let written = fs::read_to_string(bench.built(&format!("{{ lib, ... }}: {module}"), FILE)?)?;
+    let written = fs::read_to_string(fixture.built(&format!("{{ lib, ... }}: {module}"), FILE)?)?;
     assert!(written.contains(r#""PATH" = "/opt/bin""#), "{written}");
     Ok(())
 }
 
 #[test]
-fn metrics_are_off_by_default_and_their_port_is_opened_separately() -> Result<()> {
-    let bench = Bench::new()?;
-    let module = |settings: &str, beside| host(&[LISTEN, STORE, WEB, settings].concat(), beside);
+fn metrics_and_their_firewall_port_are_opt_in() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let module = |settings: &str, extra| host(&[LISTEN, STORE, WEB, settings].concat(), extra);
     let on = "metrics.listen = \"[::]:7101\";";
     let open = "services.deployinator.openMetricsFirewall = true;";
-    for (settings, beside, ports) in [
+    for (settings, extra, ports) in [
         ("", "", json!([])),
         (on, "services.deployinator.openFirewall = true;", json!([7100])),
         (on, open, json!([7101])),
     ] {
-        let module = module(settings, beside);
-        assert_eq!(bench.evaluated(&module, "networking.firewall.allowedTCPPorts")?, ports);
-        let written = fs::read_to_string(bench.built(&module, FILE)?)?;
+        let module = module(settings, extra);
+        assert_eq!(fixture.evaluated(&module, "networking.firewall.allowedTCPPorts")?, ports);
+        let written = fs::read_to_string(fixture.built(&module, FILE)?)?;
         assert_eq!(written.contains("metrics"), settings == on, "{written}");
     }
-    bench.refuses(&module("", open), &["metrics port", "settings.metrics.listen"])
+    fixture.refuses(&module("", open), &["metrics port", "settings.metrics.listen"])
 }
 
 const AS_DEPLOY: &str = "systemd.services.deployinatord.serviceConfig.User = \"deploy\";";
 
 #[test]
-fn an_agent_that_is_not_root_gets_its_state_directory() -> Result<()> {
-    let bench = Bench::new()?;
+fn agent_that_is_not_root_gets_its_state_directory() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let own = format!(
         "{AS_DEPLOY} systemd.services.deployinatord.serviceConfig.StateDirectory = \"deployinator\";"
     );
-    for (settings, beside, expected) in [
+    for (settings, extra, expected) in [
         ("", "", json!([])),
         ("", AS_DEPLOY, json!(["d \"/var/lib/deployinator\" 0711 deploy"])),
         ("agent.state_dir = \"/srv/agent\";", AS_DEPLOY, json!(["d \"/srv/agent\" 0711 deploy"])),
         ("", &own, json!([])),
     ] {
-        let module = host(&[LISTEN, STORE, WEB, settings].concat(), beside);
-        assert_eq!(bench.evaluated(&module, "systemd.tmpfiles.rules")?, expected, "{module}");
+        let module = host(&[LISTEN, STORE, WEB, settings].concat(), extra);
+        assert_eq!(fixture.evaluated(&module, "systemd.tmpfiles.rules")?, expected, "{module}");
     }
     Ok(())
 }
 
 #[test]
-fn an_agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
-    let bench = Bench::new()?;
+fn agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let caches = "store = { kind = \"nix\"; substituters = [ \"https://cache.example.com\" ]; };";
     let module = |trusted: &str, more: &str| {
-        let beside = format!("{AS_DEPLOY} nix.settings.trusted-users = [ \"{trusted}\" ]; {more}");
-        host(&[LISTEN, WEB, caches].concat(), &beside)
+        let extra = format!("{AS_DEPLOY} nix.settings.trusted-users = [ \"{trusted}\" ]; {more}");
+        host(&[LISTEN, WEB, caches].concat(), &extra)
     };
     for member in [
         "users.users.deploy.group = \"ops\";",
@@ -123,9 +123,9 @@ fn an_agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
         "users.groups.ops.members = [ \"deploy\" ];",
         "systemd.services.deployinatord.serviceConfig.Group = \"ops\";",
     ] {
-        bench.evaluated(&module("@ops", member), FILE)?;
-        bench.refuses(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
+        fixture.evaluated(&module("@ops", member), FILE)?;
+        fixture.refuses(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
     }
-    bench.evaluated(&module("*", ""), FILE)?;
+    fixture.evaluated(&module("*", ""), FILE)?;
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use super::{Bench, ROOT};
+use super::{NixosFixture, ROOT};
 
 /// `i-3` has the example's tag only while the file `tagged` exists.
 const AWS: &str = r#"case $* in
@@ -26,12 +26,12 @@ fn status(services: &[&str], hosts: &[&str]) -> Value {
 }
 
 #[test]
-fn the_smoke_test_changes_only_a_healthy_example_fleet_and_keeps_its_deadline() -> Result<()> {
-    let bench = Bench::new()?;
-    let file = |name: &str| bench.nixery.path(name);
-    bench.fake("aws", AWS)?;
-    bench.fake("curl", "echo shop 1.0.0")?;
-    let path = bench.fake("deployinator", CLI)?;
+fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let file = |name: &str| fixture.nix.path(name);
+    fixture.fake("aws", AWS)?;
+    fixture.fake("curl", "echo shop 1.0.0")?;
+    let path = fixture.fake("deployinator", CLI)?;
     let outputs = ["url", "cluster", "agents", "tls", "region"]
         .map(|name| (name.to_owned(), json!({ "value": "shop" })));
     fs::write(file("outputs.json"), Value::Object(outputs.into_iter().collect()).to_string())?;
@@ -43,8 +43,8 @@ fn the_smoke_test_changes_only_a_healthy_example_fleet_and_keeps_its_deadline() 
             .env("PATH", &path)
             .current_dir(file(""))
             .output()?;
-        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
+        let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+        assert!(output.status.code() == Some(code) && text.contains(words), "{}: {text}", output.status);
         Ok(())
     };
     let services = ["web", "worker"];
@@ -60,6 +60,6 @@ fn the_smoke_test_changes_only_a_healthy_example_fleet_and_keeps_its_deadline() 
     assert!(!file("changes").exists());
 
     expect(status(&services, &hosts), &["--yes", "--deadline", "10"], 75, "the deadline of 10 s has passed")?;
-    assert_eq!(fs::read_to_string(file("changes"))?.lines().count(), 1, "it went on after the first push");
+    assert_eq!(fs::read_to_string(file("changes"))?.lines().count(), 1, "the script continued after the first push");
     Ok(())
 }

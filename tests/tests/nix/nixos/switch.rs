@@ -5,9 +5,9 @@ use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 use anyhow::{Context, Result};
 use tests::userdata;
 
-use super::{Bench, LISTEN, STORE, WEB, host, said};
+use super::{NixosFixture, LISTEN, STORE, WEB, host, stdout_of};
 
-/// Notes the calls that change something. A reboot ends its caller.
+/// Records the calls that change something. A reboot kills its caller.
 const SYSTEMCTL: &str = r#"case $1 in
 is-active) exit 0 ;;
 is-failed) exec test -e "$DESTDIR/failed" ;;
@@ -15,28 +15,28 @@ esac
 echo "$*" >> "$DESTDIR/calls"
 [ "$1" != reboot ] || kill $PPID"#;
 
-/// A host that is a folder.
+/// A fake host, rooted in a temporary folder.
 struct Host {
-    bench: Bench,
+    fixture: NixosFixture,
     root: PathBuf,
     path: String,
 }
 
 impl Host {
     fn new() -> Result<Self> {
-        let bench = Bench::new()?;
-        let root = bench.nixery.path("host");
+        let fixture = NixosFixture::new()?;
+        let root = fixture.nix.path("host");
         for folder in ["run", "dev", "nix/var/nix/profiles"] {
             fs::create_dir_all(root.join(folder))?;
         }
-        bench.fake("systemctl", SYSTEMCTL)?;
-        bench.fake("deployinatord", "")?;
-        let path = bench.fake("nix-env", r#"ln -sfn "$DESTDIR/wanted" "$2""#)?;
-        Ok(Self { bench, root, path })
+        fixture.fake("systemctl", SYSTEMCTL)?;
+        fixture.fake("deployinatord", "")?;
+        let path = fixture.fake("nix-env", r#"ln -sfn "$DESTDIR/wanted" "$2""#)?;
+        Ok(Self { fixture, root, path })
     }
 
-    fn system(&self, settings: &str, beside: &str) -> Result<String> {
-        self.bench.system(&host(&[LISTEN, STORE, WEB, settings].concat(), beside))
+    fn system(&self, settings: &str, extra: &str) -> Result<String> {
+        self.fixture.system(&host(&[LISTEN, STORE, WEB, settings].concat(), extra))
     }
 
     fn command(&self, program: &str) -> Command {
@@ -61,14 +61,14 @@ impl Host {
         let current = self.root.join("run/current-system");
         let _ = fs::remove_file(&current);
         symlink(system, current)?;
-        // The fake `nix-env` puts `wanted` in the profile, whatever it is told.
+        // The fake `nix-env` always puts `wanted` in the profile.
         let wanted = fs::read_link(self.root.join("wanted"))?.display().to_string();
         let variables =
             [("config", ""), ("system", "/nix/store/a"), ("substituters", ""), ("trusted_public_keys", "")];
         let script = userdata("nixos.sh.tftpl", &variables)?.replace("/nix/store/a", &wanted);
         // The test's store is not in /nix.
         let script = script.replace("/nix/store/*) return", "/*) return");
-        said(self.command("bash").args(["-c", &script]).output()?)
+        stdout_of(self.command("bash").args(["-c", &script]).output()?)
     }
 
     /// The calls of `systemctl` since the last time.
@@ -80,7 +80,7 @@ impl Host {
 
     /// A system without the module, as NixOS' image is.
     fn image(&self, module: &str) -> Result<String> {
-        let built = self.bench.system(module)?;
+        let built = self.fixture.system(module)?;
         let image = self.root.join("image");
         fs::create_dir(&image)?;
         fs::copy(format!("{built}/switch-inhibitors"), image.join("switch-inhibitors"))?;
@@ -89,7 +89,7 @@ impl Host {
 }
 
 #[test]
-fn a_switch_restarts_a_changed_agent_and_never_the_holder_of_the_services() -> Result<()> {
+fn switch_restarts_the_agent_but_not_the_services() -> Result<()> {
     let host = Host::new()?;
     let first = host.system("", "")?;
     let holder = "systemd.services.deployinator-services.serviceConfig.Nice = 1;";
@@ -98,7 +98,7 @@ fn a_switch_restarts_a_changed_agent_and_never_the_holder_of_the_services() -> R
         (&first, "daemon-reload\nstart multi-user.target\n"),
         (&first, "daemon-reload\nstart multi-user.target\n"),
         (&changed, "daemon-reload\nrestart deployinatord.service\nstart multi-user.target\n"),
-        (&host.bench.system("{ }")?, "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n"),
+        (&host.fixture.system("{ }")?, "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n"),
     ] {
         assert_eq!((host.switch(system)?, host.calls().as_str()), (0, expected));
     }
@@ -108,7 +108,7 @@ fn a_switch_restarts_a_changed_agent_and_never_the_holder_of_the_services() -> R
 }
 
 #[test]
-fn the_units_find_their_programs_without_usr_bin() -> Result<()> {
+fn units_find_their_programs_without_usr_bin() -> Result<()> {
     let host = Host::new()?;
     let system = host.system("", "")?;
     for (unit, programs) in [
@@ -129,7 +129,7 @@ fn the_units_find_their_programs_without_usr_bin() -> Result<()> {
 }
 
 #[test]
-fn a_first_boot_survives_a_failed_unit_and_reports_to_the_console() -> Result<()> {
+fn first_boot_survives_a_failed_unit() -> Result<()> {
     let host = Host::new()?;
     symlink(host.system("", "")?, host.root.join("wanted"))?;
     fs::write(host.root.join("failed"), "")?;
@@ -141,11 +141,11 @@ fn a_first_boot_survives_a_failed_unit_and_reports_to_the_console() -> Result<()
 }
 
 #[test]
-fn a_first_boot_reboots_into_a_system_that_cannot_be_switched_to() -> Result<()> {
+fn first_boot_reboots_if_switching_is_inhibited() -> Result<()> {
     let host = Host::new()?;
     let system = host.system("", "system.switch.inhibitors.dbus = \"broker\";")?;
     symlink(&system, host.root.join("wanted"))?;
-    host.bench.fake("sleep", "")?;
+    host.fixture.fake("sleep", "")?;
     host.boot(&host.image("{ system.switch.inhibitors.dbus = \"daemon\"; }")?)?;
     assert_eq!(host.calls(), "reboot\n");
     host.boot(&system)?;
@@ -154,7 +154,7 @@ fn a_first_boot_reboots_into_a_system_that_cannot_be_switched_to() -> Result<()>
 }
 
 #[test]
-fn a_host_that_boots_into_the_image_again_switches_back_to_its_system() -> Result<()> {
+fn booting_the_image_again_restores_the_system() -> Result<()> {
     let host = Host::new()?;
     let system = host.system("", "")?;
     let image = host.image("{ }")?;

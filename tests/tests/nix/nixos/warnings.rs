@@ -6,10 +6,10 @@ use anyhow::Result;
 use serde_json::json;
 
 use super::{
-    Bench, LISTEN, STORE, WEB, host,
+    NixosFixture, LISTEN, STORE, WEB, host,
     system::{manifest, system_host},
 };
-use crate::nixery::text;
+use crate::test_nix::text;
 
 /// Options in `boot`, and words of the one obstacle that they cause.
 const OBSTACLES: &[(&str, &str)] = &[
@@ -33,29 +33,29 @@ const OBSTACLES: &[(&str, &str)] = &[
 ];
 
 /// Checks that the module gives exactly one warning, with these words.
-fn warns(bench: &Bench, module: &str, expected: &str) -> Result<()> {
-    let warnings: Vec<String> = serde_json::from_value(bench.evaluated(module, "warnings")?)?;
+fn warns(fixture: &NixosFixture, module: &str, expected: &str) -> Result<()> {
+    let warnings: Vec<String> = serde_json::from_value(fixture.evaluated(module, "warnings")?)?;
     assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{module}: {warnings:?}");
     Ok(())
 }
 
-fn is_silent(bench: &Bench, module: &str) -> Result<()> {
-    assert_eq!(bench.evaluated(module, "warnings")?, json!([]), "{module}");
+fn is_silent(fixture: &NixosFixture, module: &str) -> Result<()> {
+    assert_eq!(fixture.evaluated(module, "warnings")?, json!([]), "{module}");
     Ok(())
 }
 
 #[test]
 fn each_obstacle_to_a_trial_boot_gets_a_warning() -> Result<()> {
-    let bench = Bench::new()?;
+    let fixture = NixosFixture::new()?;
     for (options, expected) in OBSTACLES {
-        warns(&bench, &system_host("", &format!("boot = {{ {options} }};")), expected)?;
+        warns(&fixture, &system_host("", &format!("boot = {{ {options} }};")), expected)?;
     }
     Ok(())
 }
 
 #[test]
 fn harmless_boot_options_get_no_warning() -> Result<()> {
-    let bench = Bench::new()?;
+    let fixture = NixosFixture::new()?;
     for options in [
         "",
         "loader = { timeout = 0; grub = { default = 0; configurationLimit = 1; }; };",
@@ -65,14 +65,14 @@ fn harmless_boot_options_get_no_warning() -> Result<()> {
         r#"loader = { systemd-boot.enable = true; grub.default = "saved"; };"#,
         r#"kernelParams = [ "panic=30" ];"#,
     ] {
-        is_silent(&bench, &system_host("", &format!("boot = {{ {options} }};")))?;
+        is_silent(&fixture, &system_host("", &format!("boot = {{ {options} }};")))?;
     }
     Ok(())
 }
 
 #[test]
-fn the_manifest_lists_the_obstacles_even_if_their_warnings_are_off() -> Result<()> {
-    let bench = Bench::new()?;
+fn manifest_lists_obstacles_with_warnings_off() -> Result<()> {
+    let fixture = NixosFixture::new()?;
     let grub = r#"boot.loader = { grub.users.ann.password = "made-up"; timeout = null; };"#;
     let expected = json!([
         "GRUB has a password, which a trial's entry would ask for; remove boot.loader.grub.users",
@@ -80,17 +80,17 @@ fn the_manifest_lists_the_obstacles_even_if_their_warnings_are_off() -> Result<(
     ]);
     let unguarded = system_host("unguarded_boot = true;", grub);
     for module in [&system_host("", grub), &unguarded] {
-        assert_eq!(manifest(&bench, module)?["trial_boot_obstacles"], expected);
+        assert_eq!(manifest(&fixture, module)?["trial_boot_obstacles"], expected);
     }
-    is_silent(&bench, &unguarded)
+    is_silent(&fixture, &unguarded)
 }
 
 #[test]
 fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
-    let bench = Bench::new()?;
+    let fixture = NixosFixture::new()?;
     let amazon = "virtualisation.amazon-init.enable = true;";
     let sshd = "services.openssh.enable = true;";
-    for (beside, expected) in [
+    for (extra, expected) in [
         (amazon, "virtualisation.amazon-init.enable = false"),
         (sshd, "settings.system.ssh"),
         ("system.switch.enable = false;", "system.switch.enable = true"),
@@ -98,29 +98,29 @@ fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
         ("boot.kernelParams = lib.mkForce [ ];", "Keep panic=1"),
         ("boot.crashDump.enable = true;", "boot.crashDump.enable"),
     ] {
-        warns(&bench, &format!("{{ lib, ... }}: {}", system_host("", beside)), expected)?;
-        is_silent(&bench, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), beside)))?;
+        warns(&fixture, &format!("{{ lib, ... }}: {}", system_host("", extra)), expected)?;
+        is_silent(&fixture, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), extra)))?;
     }
     for (keys, mistake, remedy) in [
         ("", amazon, r#"services.deployinator.requiredFiles = [ "20-fleet.toml" ];"#),
         ("", sshd, r#"users.users.root.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAroot" ];"#),
         ("ssh = [ ];", sshd, ""),
     ] {
-        is_silent(&bench, &system_host(keys, &[mistake, remedy].concat()))?;
+        is_silent(&fixture, &system_host(keys, &[mistake, remedy].concat()))?;
     }
     Ok(())
 }
 
 #[test]
-fn an_interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
-    let bench = Bench::new()?;
-    let secret = bench.nixery.path("private");
+fn interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
+    let fixture = NixosFixture::new()?;
+    let secret = fixture.nix.path("private");
     fs::write(&secret, "PASSWORD=made-up\n")?;
     let module = |file: &str| {
         let setting = format!("service.web.environment_files = [ \"{file}\" ];");
         format!("{{ pkgs, ... }}: {}", host(&[LISTEN, STORE, WEB, &setting].concat(), ""))
     };
-    warns(&bench, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
-    is_silent(&bench, &module(text(&secret)))?;
-    is_silent(&bench, &module("${pkgs.jq}/public.env"))
+    warns(&fixture, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
+    is_silent(&fixture, &module(text(&secret)))?;
+    is_silent(&fixture, &module("${pkgs.jq}/public.env"))
 }

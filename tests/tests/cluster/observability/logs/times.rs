@@ -1,4 +1,4 @@
-//! The times of lines: filters, merging, faults and earlier releases.
+//! Log timestamps: filters, merging, faults and earlier releases.
 
 use std::{
     fs::{self, File},
@@ -17,12 +17,12 @@ fn now_ms() -> u64 {
 }
 
 async fn clock_passes(at_ms: u64) -> Result<()> {
-    within("the clock advances", async || (at_ms < now_ms()).then_some(())).await
+    poll_until("the clock advances", async || (at_ms < now_ms()).then_some(())).await
 }
 
 /// The log of one of a host's instances.
-fn log_of(stage: &Stage, host: usize, instance: usize) -> Result<PathBuf> {
-    let pids = service_pids(&stage.fleet.agents[host]);
+fn log_of(fixture: &TestFleet, host: usize, instance: usize) -> Result<PathBuf> {
+    let pids = service_pids(&fixture.fleet.agents[host]);
     Ok(fs::read_link(format!("/proc/{}/fd/1", pids.get(instance).context("a running instance")?))?)
 }
 
@@ -36,32 +36,32 @@ async fn say(log: &Path, word: &str) -> Result<()> {
     let recorded = || fs::read(log.with_extension("times")).ok();
     let before = recorded();
     append(log, &format!("say {word}\n"))?;
-    within("the keeper records a time", async || (recorded() != before).then_some(())).await?;
+    poll_until("the keeper records a time", async || (recorded() != before).then_some(())).await?;
     clock_passes(now_ms()).await
 }
 
-fn words(ran: &Ran) -> String {
-    ran.out.lines().filter_map(|line| Some(line.split_once("│ say ")?.1)).collect()
+fn words(result: &CliResult) -> String {
+    result.out.lines().filter_map(|line| Some(line.split_once("│ say ")?.1)).collect()
 }
 
 /// The time column of a line.
-async fn time_of(stage: &Stage, word: &str) -> Result<String> {
-    let ran = run(stage, &["-t"]).await?;
-    let line = ran.out.lines().find(|line| line.ends_with(&format!("say {word}")));
-    Ok(line.and_then(|line| line.split(' ').next()).with_context(|| format!("{word} in {ran:#?}"))?.into())
+async fn time_of(fixture: &TestFleet, word: &str) -> Result<String> {
+    let result = run(fixture, &["-t"]).await?;
+    let line = result.out.lines().find(|line| line.ends_with(&format!("say {word}")));
+    Ok(line.and_then(|line| line.split(' ').next()).with_context(|| format!("{word} in {result:#?}"))?.into())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
-    let stage = configured(2, "instances = 2", &Recipe::good("release-1")).await?;
+    let fixture = configured(2, "instances = 2", &Recipe::good("release-1")).await?;
     for (host, instance, word) in
         [(1, 1, "a"), (0, 0, "b"), (1, 0, "c"), (1, 1, "d"), (0, 0, "e"), (0, 1, "f")]
     {
-        say(&log_of(&stage, host, instance)?, word).await?;
+        say(&log_of(&fixture, host, instance)?, word).await?;
     }
-    let b = time_of(&stage, "b").await?;
-    let e = time_of(&stage, "e").await?;
+    let b = time_of(&fixture, "b").await?;
+    let e = time_of(&fixture, "e").await?;
     for (arguments, shown) in [
         (&[][..], "befacd"),
         (&["-t"], "abcdef"),
@@ -70,43 +70,43 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
         (&["--until", &b, "-n", "1"], "ab"),
         (&["--until", &e, "-f"], "abcde"),
     ] {
-        let ran = run(&stage, arguments).await?;
-        assert_eq!((ran.code, words(&ran).as_str(), ran.err.as_str()), (Some(0), shown, ""), "{arguments:?}");
+        let result = run(&fixture, arguments).await?;
+        assert_eq!((result.code, words(&result).as_str(), result.err.as_str()), (Some(0), shown, ""), "{arguments:?}");
     }
-    let ran = run(&stage, &["--until", "1h"]).await?;
-    assert!(ran.out.is_empty() && ran.err.contains("match until 2"), "{ran:#?}");
+    let result = run(&fixture, &["--until", "1h"]).await?;
+    assert!(result.out.is_empty() && result.err.contains("match until 2"), "{result:#?}");
 
     let pty = nix::pty::openpty(None, None)?;
-    let mut cli = tokio::process::Command::from(stage.fleet.cli());
+    let mut cli = tokio::process::Command::from(fixture.fleet.cli());
     cli.args(["logs", "web", "--since", &e, "--color", "never"]).stdout(pty.slave).kill_on_drop(true);
-    ensure!(timeout(PATIENCE, cli.status()).await??.success());
+    ensure!(timeout(WAIT_TIMEOUT, cli.status()).await??.success());
     drop(cli);
     let mut screen = [0; 24];
     File::from(pty.master).read_exact(&mut screen)?;
     assert_eq!(screen, e.as_bytes(), "a terminal shows times by default");
 
-    append(&log_of(&stage, 1, 0)?, &"say x\n".repeat(20_000))?;
-    assert_eq!(words(&run(&stage, &["--since", "1h"]).await?).len(), 20_006, "--since lifts the line limit");
+    append(&log_of(&fixture, 1, 0)?, &"say x\n".repeat(20_000))?;
+    assert_eq!(words(&run(&fixture, &["--since", "1h"]).await?).len(), 20_006, "--since lifts the line limit");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
-    let (stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
+    let (fixture, _) = TestFleet::serving_recipe(3, &ticking("release-1")).await?;
     let until_secs = now_ms() / 1000 + 6;
     let date =
         std::process::Command::new("date").args(["-Iseconds", &format!("-d@{until_secs}")]).output()?;
     let until = String::from_utf8(date.stdout)?;
     let read = async |more: &[&str]| -> Result<Vec<Value>> {
-        let ran = run(&stage, &[&["--until", &until, "--output", "json"], more].concat()).await?;
-        ensure!(ran.code == Some(0), "{ran:#?}");
-        Ok(ran.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
+        let result = run(&fixture, &[&["--until", &until, "--output", "json"], more].concat()).await?;
+        ensure!(result.code == Some(0), "{result:#?}");
+        Ok(result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
     };
     let followed = read(&["-f", "-n", "1"]).await?;
     assert_eq!(ticks(&followed)?.len(), 3);
     let times: Vec<u64> = followed.iter().filter_map(|item| item["at_ms"].as_u64()).collect();
-    assert!(times.iter().any(|time| until_secs - 2 <= time / 1000), "it followed to the end");
+    assert!(times.iter().any(|time| until_secs - 2 <= time / 1000), "following stopped early");
     // Without merging, most lines are late. On a busy machine, some may be.
     let late = (1..times.len()).filter(|at| times[..*at].iter().any(|earlier| times[*at] < *earlier)).count();
     assert!(late * 4 < times.len(), "{late} of {} lines are out of order", times.len());
@@ -115,111 +115,111 @@ async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_killed_keeper_costs_only_the_precision_of_lines_written_meanwhile() -> Result<()> {
-    let (mut stage, _) = Stage::serving(1).await?;
-    let log = log_of(&stage, 0, 0)?;
+async fn killed_keeper_makes_times_approximate() -> Result<()> {
+    let (mut fixture, _) = TestFleet::serving(1).await?;
+    let log = log_of(&fixture, 0, 0)?;
     let written = now_ms();
     say(&log, "a").await?;
     let written = written..now_ms();
-    stage.fleet.kill(0)?;
-    signal(keeper_of(&stage.fleet.agents[0])?, Signal::KILL)?;
+    fixture.fleet.kill(0)?;
+    signal(keeper_of(&fixture.fleet.agents[0])?, Signal::KILL)?;
     clock_passes(written.end + 1500).await?;
     let recorded = fs::read(log.with_extension("times"))?;
     append(&log, "say b\n")?;
-    stage.fleet.start(0)?;
+    fixture.fleet.start(0)?;
     let has_caught_up = async || fs::read(log.with_extension("times")).ok().filter(|now| *now != recorded);
-    within("the next keeper catches up", has_caught_up).await?;
-    stage.fleet.formed().await?;
+    poll_until("the next keeper catches up", has_caught_up).await?;
+    fixture.fleet.formed().await?;
     say(&log, "c").await?;
-    let mut logs = Output::start(&stage, &["logs", "web"])?;
+    let mut logs = Output::start(&fixture, &["logs", "web"])?;
     let first = logs.until("the first line came", |item| item["text"] == "say a").await?;
     assert!(first["at_ms"].as_u64().is_some_and(|at| written.contains(&at)), "{first} in {written:?}");
-    assert!(time_of(&stage, "b").await?.ends_with("Z~"));
-    assert!(time_of(&stage, "c").await?.ends_with('Z'));
+    assert!(time_of(&fixture, "b").await?.ends_with("Z~"));
+    assert!(time_of(&fixture, "c").await?.ends_with('Z'));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn lines_get_times_on_a_full_disk() -> Result<()> {
-    with_own_mounts("logs::times::lines_get_times_on_a_full_disk", || async {
-        let (mut stage, mut disks) = Stage::with_disks(1).await?;
-        let log = log_of(&stage, 0, 0)?;
-        stage.fleet.kill(0)?;
+    with_own_mounts(|| async {
+        let (mut fixture, mut disks) = TestFleet::with_disks(1).await?;
+        let log = log_of(&fixture, 0, 0)?;
+        fixture.fleet.kill(0)?;
         disks[0].fill()?;
         // Beyond the block that the file already had.
         let is_longer = async || {
             append(&log, "filler\n").ok()?;
             (fs::metadata(log.with_extension("times")).ok()?.len() > 4096).then_some(())
         };
-        within("times are recorded on the full disk", is_longer).await?;
+        poll_until("times are recorded on the full disk", is_longer).await?;
         say(&log, "a").await?;
-        disks[0].mend()?;
-        stage.fleet.start(0)?;
-        stage.fleet.formed().await?;
-        assert!(time_of(&stage, "a").await?.ends_with('Z'));
+        disks[0].repair()?;
+        fixture.fleet.start(0)?;
+        fixture.fleet.formed().await?;
+        assert!(time_of(&fixture, "a").await?.ends_with('Z'));
         Ok(())
     })
     .await
 }
 
-async fn replace_agent(stage: &mut Stage, host: usize, program: Option<PathBuf>) -> Result<()> {
-    stage.fleet.stop(host).await?;
-    stage.fleet.agents[host].program = program;
-    stage.fleet.start(host)?;
-    stage.fleet.formed().await?;
-    within("all hosts send logs", async || run(stage, &[]).await.ok().filter(|ran| ran.code == Some(0)))
+async fn replace_agent(fixture: &mut TestFleet, host: usize, program: Option<PathBuf>) -> Result<()> {
+    fixture.fleet.stop(host).await?;
+    fixture.fleet.agents[host].program = program;
+    fixture.fleet.start(host)?;
+    fixture.fleet.formed().await?;
+    poll_until("all hosts send logs", async || run(fixture, &[]).await.ok().filter(|result| result.code == Some(0)))
         .await
         .map(drop)
 }
 
 /// Checks the lines of a filtered request to h1, and the hosts in its warning.
-async fn filtered(stage: &Stage, filter: &str, shown: &str, unfiltered: &[&str]) -> Result<()> {
-    let agent = stage.fleet.agents[0].address.to_string();
-    let ran = run(stage, &[filter, "1h", "-n", "1", "--agent", &agent]).await?;
-    let mut found: Vec<char> = words(&ran).chars().collect();
+async fn filtered(fixture: &TestFleet, filter: &str, shown: &str, unfiltered: &[&str]) -> Result<()> {
+    let agent = fixture.fleet.agents[0].address.to_string();
+    let result = run(fixture, &[filter, "1h", "-n", "1", "--agent", &agent]).await?;
+    let mut found: Vec<char> = words(&result).chars().collect();
     found.sort_unstable();
-    let (named, _) = ran.err.split_once(": --since and --until cannot apply").unwrap_or_default();
-    ensure!(ran.code == Some(0) && String::from_iter(found) == shown, "{shown} in {ran:#?}");
+    let (named, _) = result.err.split_once(": --since and --until cannot apply").unwrap_or_default();
+    ensure!(result.code == Some(0) && String::from_iter(found) == shown, "{shown} in {result:#?}");
     let named: BTreeSet<&str> = named.split(", ").collect();
-    ensure!(named.iter().eq(unfiltered), "{unfiltered:?} in {ran:#?}");
+    ensure!(named.iter().eq(unfiltered), "{unfiltered:?} in {result:#?}");
     Ok(())
 }
 
 async fn logs_stay_readable_through_an_upgrade_and_a_downgrade(release: Released) -> Result<()> {
     let old = release.agent()?;
-    let mut stage = Stage::plaintext(2).await?;
-    stage.fleet.agents.iter_mut().for_each(|agent| agent.program = Some(old.clone()));
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    append(&log_of(&stage, 0, 0)?, "say a\n")?;
-    append(&log_of(&stage, 1, 0)?, "say b\n")?;
+    let mut fixture = TestFleet::plaintext(2).await?;
+    fixture.fleet.agents.iter_mut().for_each(|agent| agent.program = Some(old.clone()));
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    append(&log_of(&fixture, 0, 0)?, "say a\n")?;
+    append(&log_of(&fixture, 1, 0)?, "say b\n")?;
     // h1 keeps its old keeper, and h2 its old agent.
-    replace_agent(&mut stage, 0, None).await?;
-    filtered(&stage, "--until", "ab", &["h1", "h2"]).await?;
+    replace_agent(&mut fixture, 0, None).await?;
+    filtered(&fixture, "--until", "ab", &["h1", "h2"]).await?;
 
-    stage.serve(&Recipe::good("release-2")).await?;
-    say(&log_of(&stage, 0, 0)?, "c").await?;
-    append(&log_of(&stage, 1, 0)?, "say d\n")?;
-    filtered(&stage, "--since", "cd", &["h2"]).await?;
-    let time = time_of(&stage, "c").await?;
-    let ran = run(&stage, &["--host", "h1", "--since", &time]).await?;
+    fixture.serve(&Recipe::good("release-2")).await?;
+    say(&log_of(&fixture, 0, 0)?, "c").await?;
+    append(&log_of(&fixture, 1, 0)?, "say d\n")?;
+    filtered(&fixture, "--since", "cd", &["h2"]).await?;
+    let time = time_of(&fixture, "c").await?;
+    let result = run(&fixture, &["--host", "h1", "--since", &time]).await?;
     assert_eq!(
-        (words(&ran).as_str(), ran.err.as_str()),
+        (words(&result).as_str(), result.err.as_str()),
         ("c", ""),
         "older files are known to be out of range"
     );
 
     let mut old_cli = tokio::process::Command::new(old.with_file_name("deployinator"));
-    old_cli.args(["logs", "--service", "web", "--agent", &stage.fleet.addresses()[0]]).kill_on_drop(true);
-    let printed = String::from_utf8(timeout(PATIENCE, old_cli.output()).await??.stdout)?;
-    assert_eq!(printed, run(&stage, &[]).await?.out, "a pipe gets the same bytes from both CLIs");
+    old_cli.args(["logs", "--service", "web", "--agent", &fixture.fleet.addresses()[0]]).kill_on_drop(true);
+    let printed = String::from_utf8(timeout(WAIT_TIMEOUT, old_cli.output()).await??.stdout)?;
+    assert_eq!(printed, run(&fixture, &[]).await?.out, "a pipe gets the same bytes from both CLIs");
 
-    replace_agent(&mut stage, 0, Some(old)).await?;
-    filtered(&stage, "--until", "cd", &["h1", "h2"]).await?;
-    stage.serve(&Recipe::good("release-3")).await?;
-    assert_eq!(words(&run(&stage, &["--host", "h1"]).await?), "ac");
+    replace_agent(&mut fixture, 0, Some(old)).await?;
+    filtered(&fixture, "--until", "cd", &["h1", "h2"]).await?;
+    fixture.serve(&Recipe::good("release-3")).await?;
+    assert_eq!(words(&run(&fixture, &["--host", "h1"]).await?), "ac");
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use hyper::{HeaderMap, Request, Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use tests::within;
+use tests::poll_until;
 use tokio::{net::TcpSocket, time::Instant};
 
 /// Appears in both the URL and the secret.
@@ -65,7 +65,7 @@ impl Receiver {
 
     /// `answer` gets a request's number, from 1, and its body. `None` leaves it unanswered.
     pub(crate) fn start(&mut self, answer: fn(usize, &str) -> Option<u16>) -> Result<()> {
-        let listener = self.socket.take().context("it is already running")?.listen(16)?;
+        let listener = self.socket.take().context("the receiver is already running")?.listen(16)?;
         let received = self.received.clone();
         let service = service_fn(move |request| handle(request, received.clone(), answer));
         tokio::spawn(async move {
@@ -104,7 +104,7 @@ impl Receiver {
 
     pub(crate) async fn gets(&self, words: &str) -> Result<Received> {
         let found = async || self.all().into_iter().find(|it| it.text.contains(words));
-        within(&format!("a message says {words:?}"), found)
+        poll_until(&format!("a message says {words:?}"), found)
             .await
             .with_context(|| format!("{:#?}", self.distinct()))
     }

@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use demo::releases::Recipe;
-use tests::{Stage, done, says, service_pid, show, typed, web, within};
+use tests::{TestFleet, run_ok, wait_for_output, service_pid, show, run_cli, web, poll_until};
 
 pub(crate) struct Site {
-    pub(crate) stage: Stage,
+    pub(crate) fixture: TestFleet,
     /// The number of releases so far.
     releases: usize,
     pub(super) password: String,
@@ -23,15 +23,15 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) async fn start(hosts: usize) -> Result<Self> {
-        Self::on(Stage::formed(hosts).await?).await
+        Self::on(TestFleet::formed(hosts).await?).await
     }
 
-    pub(crate) async fn on(stage: Stage) -> Result<Self> {
-        says(&stage, "secrets list", "web has no secrets").await?;
-        stage.set_policy("max_unavailable = 2").await?;
-        let powered_on = (0..stage.fleet.agents.len()).collect();
+    pub(crate) async fn on(fixture: TestFleet) -> Result<Self> {
+        wait_for_output(&fixture, "secrets list", "web has no secrets").await?;
+        fixture.set_policy("max_unavailable = 2").await?;
+        let powered_on = (0..fixture.fleet.agents.len()).collect();
         let mut site =
-            Self { stage, releases: 0, password: "first-value".into(), powered_on, pids: BTreeMap::new() };
+            Self { fixture, releases: 0, password: "first-value".into(), powered_on, pids: BTreeMap::new() };
         site.import("PASSWORD=first-value", "--wait").await?;
         site.deploy().await?;
         for pid in site.pids.values() {
@@ -47,11 +47,11 @@ impl Site {
 
     pub(crate) async fn run(&self, command: &str) -> Result<String> {
         eprintln!("$ {command}");
-        done(&self.stage, &self.agents(), command).await
+        run_ok(&self.fixture, &self.agents(), command).await
     }
 
     pub(super) async fn import(&self, variables: &str, option: &str) -> Result<()> {
-        let file = self.stage.dir().join("input.env");
+        let file = self.fixture.dir().join("input.env");
         fs::write(&file, variables)?;
         self.run(&format!("secrets import {} {option}", file.display())).await.map(drop)
     }
@@ -65,7 +65,7 @@ impl Site {
     pub(crate) async fn deploy(&mut self) -> Result<()> {
         self.releases += 1;
         let first = "echo listening; test -n \"$PASSWORD\" || exit 3".into();
-        let source = self.stage.release(&Recipe { first, ..Recipe::good(&format!("v{}", self.releases)) })?;
+        let source = self.fixture.release(&Recipe { first, ..Recipe::good(&format!("v{}", self.releases)) })?;
         let manifest = "version = 1\n[service.web]\npersistent = [\"storage\"]\n";
         fs::write(Path::new(&source).join("deployinator.toml"), manifest)?;
         self.run(&format!("push {source} --wait")).await?;
@@ -75,7 +75,7 @@ impl Site {
     /// Also waits until the last rollout has reached the disk of every host.
     pub(crate) async fn record_processes(&mut self) -> Result<()> {
         for host in self.agents() {
-            let agent = &self.stage.fleet.agents[host];
+            let agent = &self.fixture.fleet.agents[host];
             self.pids.insert(host, service_pid(agent)?);
         }
         self.wait_for_checkpoints(|summary| summary["targets"] == serde_json::json!([])).await
@@ -91,54 +91,54 @@ impl Site {
                 let saved: serde_json::Value = serde_json::from_slice(&file).ok()?;
                 is_saved(&saved["services"]["web"]["summary"]).then_some(())
             };
-            within("the host saves its checkpoint", read).await?;
+            poll_until("the host saves its checkpoint", read).await?;
         }
         Ok(())
     }
 
     pub(super) fn state(&self, host: usize) -> PathBuf {
-        self.stage.fleet.agents[host].state.clone()
+        self.fixture.fleet.agents[host].state.clone()
     }
 
     pub(crate) fn power_off(&mut self, host: usize) -> Result<()> {
         eprintln!("power off h{}", host + 1);
         self.powered_on.remove(&host);
         self.pids.remove(&host);
-        self.stage.power_off(host)
+        self.fixture.power_off(host)
     }
 
     pub(crate) async fn reboot(&mut self, host: usize) -> Result<()> {
         self.pids.remove(&host);
-        crate::services::reboots::shutdown::shut_down(&mut self.stage, host).await?;
+        crate::services::reboots::shutdown::shut_down(&mut self.fixture, host).await?;
         self.power_on(host)
     }
 
     pub(crate) fn power_on(&mut self, host: usize) -> Result<()> {
         eprintln!("power on h{}", host + 1);
         self.powered_on.insert(host);
-        self.stage.fleet.start(host)
+        self.fixture.fleet.start(host)
     }
 
     pub(crate) fn damage_logs(&mut self, hosts: &[usize]) -> Result<()> {
         for &host in hosts {
             eprintln!("damage the log of h{}", host + 1);
-            self.stage.fleet.kill(host)?;
+            self.fixture.fleet.kill(host)?;
             for entry in fs::read_dir(self.state(host).join("raft"))? {
                 let path = entry?.path();
                 fs::write(if path.is_dir() { path.join("raft.redb") } else { path }, "damaged")?;
             }
         }
-        hosts.iter().try_for_each(|host| self.stage.fleet.start(*host))
+        hosts.iter().try_for_each(|host| self.fixture.fleet.start(*host))
     }
 
-    /// Types the suggested commands until the fleet is healthy, and checks that nothing was stopped or lost.
+    /// Runs the suggested commands until the fleet is healthy, and checks that nothing was stopped or lost.
     pub(crate) async fn follow_hints(&mut self) -> Result<()> {
         let mut problem = String::new();
         let is_healthy = async || self.take_step().await.map_err(|error| problem = format!("{error:#}")).ok();
-        let waited = within("the hints lead to a healthy fleet", is_healthy).await;
+        let waited = poll_until("the hints lead to a healthy fleet", is_healthy).await;
         waited.context(problem)?;
         for host in self.agents() {
-            let pid = service_pid(&self.stage.fleet.agents[host])?;
+            let pid = service_pid(&self.fixture.fleet.agents[host])?;
             ensure!(*self.pids.entry(host).or_insert(pid) == pid, "the service of host {host} was restarted");
             ensure!(
                 self.variable(host, "PASSWORD")?.as_ref() == Some(&self.password),
@@ -148,14 +148,14 @@ impl Site {
             ensure!(fs::exists(format!("/proc/{pid}/cwd/storage/upload"))?, "host {host} has lost its file");
         }
         for release in 1..=self.releases {
-            ensure!(self.stage.migrations_of(&format!("v{release}")) == 1, "v{release} did not migrate once");
+            ensure!(self.fixture.migrations_of(&format!("v{release}")) == 1, "v{release} did not migrate once");
         }
         Ok(())
     }
 
     pub(super) fn variable(&self, host: usize, name: &str) -> Result<Option<String>> {
         let variables =
-            fs::read_to_string(format!("/proc/{}/environ", service_pid(&self.stage.fleet.agents[host])?))?;
+            fs::read_to_string(format!("/proc/{}/environ", service_pid(&self.fixture.fleet.agents[host])?))?;
         Ok(variables.split('\0').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned())))
     }
 
@@ -166,15 +166,15 @@ impl Site {
     /// Follows one hint. Succeeds only if none was needed.
     async fn take_step(&mut self) -> Result<()> {
         for host in self.agents() {
-            if self.stage.fleet.take_ended(host).is_some() {
+            if self.fixture.fleet.take_ended(host).is_some() {
                 self.follow_agent_hint(host)?;
             }
         }
         // The first advice is always to start the agents.
         for host in self.agents() {
-            show(&self.stage, host).await?;
+            show(&self.fixture, host).await?;
         }
-        let (code, screen) = typed(&self.stage, &self.agents(), "status --check").await?;
+        let (code, screen) = run_cli(&self.fixture, &self.agents(), "status --check").await?;
         for line in screen.lines() {
             // The operator has no backup, and reading changes nothing.
             let is_action =
@@ -190,7 +190,7 @@ impl Site {
 
     async fn follow_hint(&self, mut command: String) -> Result<()> {
         if command.ends_with("--dry-run") {
-            let (_, preview) = typed(&self.stage, &self.agents(), &command).await?;
+            let (_, preview) = run_cli(&self.fixture, &self.agents(), &command).await?;
             command =
                 command.replace(" --dry-run", if preview.contains("add --adopt") { " --adopt" } else { "" });
         }
@@ -198,29 +198,29 @@ impl Site {
     }
 
     fn follow_agent_hint(&mut self, host: usize) -> Result<()> {
-        let log = fs::read_to_string(&self.stage.fleet.agents[host].log)?;
+        let log = fs::read_to_string(&self.fixture.fleet.agents[host].log)?;
         let last = log.lines().last().unwrap_or_default();
         let command = hint(last, "deployinatord")
             .unwrap_or_else(|| panic!("the agent has exited without a hint: {log}"));
         eprintln!("h{}$ {command}", host + 1);
-        let output = Command::new(self.stage.agent_program()).args(command.split(' ')).output()?;
+        let output = Command::new(self.fixture.agent_program()).args(command.split(' ')).output()?;
         assert!(output.status.success(), "{output:?}");
-        self.stage.fleet.start(host)
+        self.fixture.fleet.start(host)
     }
 
     /// Fails unless exactly the running hosts serve the completed release, and have its secrets and the log.
     async fn check_settled(&self) -> Result<()> {
         let first = self.agents()[0];
-        let cluster = show(&self.stage, first).await?;
+        let cluster = show(&self.fixture, first).await?;
         ensure!(!cluster.stale, "there is no leader");
-        let status = self.stage.fleet.status_of(first).await?;
+        let status = self.fixture.fleet.status_of(first).await?;
         let service = web(&status).context("web is not declared")?;
         ensure!(service.hosts.len() == self.powered_on.len() && service.active.is_none(), "the hosts differ");
         for host in &service.hosts {
-            let number = self.stage.number(&host.host)?;
+            let number = self.fixture.number(&host.host)?;
             ensure!(host.current == service.completed && host.change.is_none(), "{} is changing", host.host);
             ensure!(
-                host.pid == Some(service_pid(&self.stage.fleet.agents[number])?),
+                host.pid == Some(service_pid(&self.fixture.fleet.agents[number])?),
                 "{} has not reported",
                 host.host
             );
@@ -232,7 +232,7 @@ impl Site {
         ensure!(members.clone().count() == self.powered_on.len().min(3), "the members are changing");
         for member in members {
             let identity =
-                fs::read_to_string(self.state(self.stage.number(&member.host)?).join("identity.json"))?;
+                fs::read_to_string(self.state(self.fixture.number(&member.host)?).join("identity.json"))?;
             let (_, state) = member.node.rsplit_once('.').context("a node id")?;
             ensure!(identity.replace('-', "").contains(state), "{} has not enrolled again", member.host);
         }

@@ -3,34 +3,34 @@
 use anyhow::Result;
 use api::v1::{self, transfer_client::TransferClient};
 use demo::trust;
-use tests::{OneDaemon, Stage, done, ends_with, exit_of};
+use tests::{AgentCommand, TestFleet, run_ok, expect_exit, exit_of};
 use tonic::{Code, transport::Endpoint};
 
 use super::{UPLOADS_ONLY, has, last_pushed, release, started};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deployer_gets_the_files()
+async fn upload_is_hidden_from_other_services()
 -> Result<()> {
-    let stage = Stage::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+    let fixture = TestFleet::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[service.web]", &format!("[service.api]\n[service.web]\n{UPLOADS_ONLY}"))?;
-    let stage = started(stage).await?;
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config)
+    let fixture = started(fixture).await?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config)
         .replace("[service.web]", "[service.api]")?;
-    stage.fleet.signal(1, rustix::process::Signal::HUP)?;
+    fixture.fleet.signal(1, rustix::process::Signal::HUP)?;
     let has_moved = |status: &v1::StatusResponse| tests::web(status).is_some_and(|web| web.hosts.len() == 1);
-    stage.wait_at(1, "h2 runs only api", has_moved).await?;
-    let root = release(&stage, "release-1", 1)?;
-    let said = done(&stage, &[1], &format!("push {root} --service web --wait")).await?;
-    let web = last_pushed(&stage, 0).await?;
-    assert!(said.contains("files to h1") && !has(&stage, 1, &web.id), "{said}");
+    fixture.wait_at(1, "h2 runs only api", has_moved).await?;
+    let root = release(&fixture, "release-1", 1)?;
+    let output = run_ok(&fixture, &[1], &format!("push {root} --service web --wait")).await?;
+    let web = last_pushed(&fixture, 0).await?;
+    assert!(output.contains("files to h1") && !has(&fixture, 1, &web.id), "{output}");
 
-    let folder = stage.dir().join("bob");
+    let folder = fixture.dir().join("bob");
     trust::person("bob", &folder)?;
     let as_bob = [("DEPLOYINATOR_TLS".to_owned(), folder.display().to_string())];
-    ends_with(&stage, &as_bob, 0, &format!("push {root} --service web"), (5, "bob")).await?;
-    let address = stage.fleet.agents[0].address;
+    expect_exit(&fixture, &as_bob, 0, &format!("push {root} --service web"), (5, "bob")).await?;
+    let address = fixture.fleet.agents[0].address;
     let bob = api::Client::over_tls(vec![address.to_string().parse()?], tls::Credentials::open(&folder)?);
     let service = "api".to_owned();
     let release = web.id.clone();
@@ -48,7 +48,7 @@ async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deploye
     };
     assert!(bob.upload(&chunk).await.unwrap_err().to_string().contains("bob"));
 
-    let as_h2 = tls::Connector::new(stage.fleet.credentials_of(1)?);
+    let as_h2 = tls::Connector::new(fixture.fleet.credentials_of(1)?);
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_with_connector(as_h2).await?;
     for (service, host) in [("web", "h2"), ("api", "h2"), ("web", "h1")] {
         let request =

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, process::Stdio};
 
 use anyhow::{Context, Result};
-use tests::{Disk, PATIENCE, Stage, done, ends_with, says, with_own_mounts, within};
+use tests::{Disk, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, with_own_mounts, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, copy},
     net::{TcpListener, TcpStream},
@@ -15,7 +15,7 @@ use super::{UPLOADS_ONLY, fleet, has, last_pushed, release, started};
 
 /// Forwards one connection to `agent`, and cuts it after the client has sent `limit` bytes.
 pub(super) async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Result<()> {
-    let (from_client, mut to_client) = timeout(PATIENCE, listener.accept()).await??.0.into_split();
+    let (from_client, mut to_client) = timeout(WAIT_TIMEOUT, listener.accept()).await??.0.into_split();
     let (mut from_agent, mut to_agent) = TcpStream::connect(agent).await?.into_split();
     let mut from_client = from_client.take(limit);
     tokio::select! {
@@ -24,87 +24,86 @@ pub(super) async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u6
     }
 }
 
-pub(super) fn push(stage: &Stage, root: &str, agents: &[SocketAddr]) -> Result<Child> {
-    let mut command = Command::from(stage.fleet.cli());
+pub(super) fn push(fixture: &TestFleet, root: &str, agents: &[SocketAddr]) -> Result<Child> {
+    let mut command = Command::from(fixture.fleet.cli());
     let agents: Vec<String> = agents.iter().map(ToString::to_string).collect();
-    command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("TMPDIR", stage.dir());
+    command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("TMPDIR", fixture.dir());
     command.args(["push", root, "--service", "web"]).stdout(Stdio::piped()).stderr(Stdio::piped());
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
 async fn succeeds(push: Child) -> Result<String> {
-    let output = timeout(2 * PATIENCE, push.wait_with_output()).await??;
-    let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-    assert!(output.status.success(), "{said}");
-    Ok(said)
+    let output = timeout(2 * WAIT_TIMEOUT, push.wait_with_output()).await??;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    assert!(output.status.success(), "{text}");
+    Ok(text)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
-    let stage = fleet(1).await?;
-    let root = release(&stage, "release-1", 6)?;
+async fn upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
+    let fixture = fleet(1).await?;
+    let root = release(&fixture, "release-1", 6)?;
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
-    let mut first = push(&stage, &root, &[proxy.local_addr()?])?;
+    let mut first = push(&fixture, &root, &[proxy.local_addr()?])?;
     for _ in 0..4 {
-        forward(&proxy, stage.fleet.agents[0].address, 1_200_000).await?;
+        forward(&proxy, fixture.fleet.agents[0].address, 1_200_000).await?;
     }
     first.kill().await?;
-    assert_eq!(stage.history_at(0).await?, []);
-    let said = done(&stage, &[0], &format!("push {root} --wait")).await?;
+    assert_eq!(fixture.history_at(0).await?, []);
+    let text = run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;
     let resumed_at =
-        said.split("resumed at ").nth(1).and_then(|rest| rest.split_once(" MB")).context(said.clone())?;
-    assert!(resumed_at.0.parse::<f64>()? > 1.2, "more than one connection has carried: {said}");
+        text.split("resumed at ").nth(1).and_then(|rest| rest.split_once(" MB")).context(text.clone())?;
+    assert!(resumed_at.0.parse::<f64>()? > 1.2, "progress should span several connections: {text}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn another_host_takes_the_upload_if_the_first_dies_during_it() -> Result<()> {
-    let mut stage = fleet(3).await?;
-    let root = release(&stage, "release-1", 30)?;
+async fn upload_fails_over_when_its_host_dies() -> Result<()> {
+    let mut fixture = fleet(3).await?;
+    let root = release(&fixture, "release-1", 30)?;
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
-    let push = push(&stage, &root, &[proxy.local_addr()?, stage.fleet.agents[1].address])?;
-    forward(&proxy, stage.fleet.agents[0].address, 500_000).await?;
-    stage.fleet.kill(0)?;
+    let push = push(&fixture, &root, &[proxy.local_addr()?, fixture.fleet.agents[1].address])?;
+    forward(&proxy, fixture.fleet.agents[0].address, 500_000).await?;
+    fixture.fleet.kill(0)?;
     drop(proxy);
-    let said = succeeds(push).await?;
-    let id = last_pushed(&stage, 1).await?.id;
-    assert!(said.contains("files to h2") && has(&stage, 1, &id) && has(&stage, 2, &id), "{said}");
+    let text = succeeds(push).await?;
+    let id = last_pushed(&fixture, 1).await?.id;
+    assert!(text.contains("files to h2") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn full_disks_refuse_or_delay_a_push_and_a_lost_only_copy_is_uploaded_again() -> Result<()> {
-    let name = "uploads::faults::full_disks_refuse_or_delay_a_push_and_a_lost_only_copy_is_uploaded_again";
-    with_own_mounts(name, async || {
-        let stage = Stage::set_with(3, UPLOADS_ONLY).await?;
-        let mut disks: Vec<Disk> = stage.fleet.agents.iter().map(Disk::of).collect::<Result<_>>()?;
-        let mut stage = started(stage).await?;
-        let root = release(&stage, "release-1", 1)?;
-        disks[1..].iter().try_for_each(|disk| disk.fill_but(30 << 20))?;
-        ends_with(&stage, &[], 1, &format!("push {root}"), (69, "upload to h2: the state directory needs"))
+async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
+    with_own_mounts(async || {
+        let fixture = TestFleet::with_service_config(3, UPLOADS_ONLY).await?;
+        let mut disks: Vec<Disk> = fixture.fleet.agents.iter().map(Disk::of).collect::<Result<_>>()?;
+        let mut fixture = started(fixture).await?;
+        let root = release(&fixture, "release-1", 1)?;
+        disks[1..].iter().try_for_each(|disk| disk.fill_leaving(30 << 20))?;
+        expect_exit(&fixture, &[], 1, &format!("push {root}"), (69, "upload to h2: the state directory needs"))
             .await?;
-        assert_eq!(stage.history_at(0).await?, []);
+        assert_eq!(fixture.history_at(0).await?, []);
 
-        let mut aborted = push(&stage, &release(&stage, "release-0", 1)?, &[stage.fleet.agents[0].address])?;
-        within("the push is recorded", async || last_pushed(&stage, 1).await.ok()).await?;
-        done(&stage, &[0], "abort").await?;
-        assert_eq!(timeout(PATIENCE, aborted.wait()).await??.code(), Some(1));
+        let mut aborted = push(&fixture, &release(&fixture, "release-0", 1)?, &[fixture.fleet.agents[0].address])?;
+        poll_until("the push is recorded", async || last_pushed(&fixture, 1).await.ok()).await?;
+        run_ok(&fixture, &[0], "abort").await?;
+        assert_eq!(timeout(WAIT_TIMEOUT, aborted.wait()).await??.code(), Some(1));
 
-        let mut push = push(&stage, &root, &[0, 1].map(|host| stage.fleet.agents[host].address))?;
-        within("the next push is recorded", async || {
-            stage.history_at(1).await.ok().filter(|all| all.len() == 2)
+        let mut push = push(&fixture, &root, &[0, 1].map(|host| fixture.fleet.agents[host].address))?;
+        poll_until("the next push is recorded", async || {
+            fixture.history_at(1).await.ok().filter(|all| all.len() == 2)
         })
         .await?;
-        let id = last_pushed(&stage, 1).await?.id;
-        says(&stage, "status", "of free space").await?;
+        let id = last_pushed(&fixture, 1).await?.id;
+        wait_for_output(&fixture, "status", "of free space").await?;
         assert!(push.try_wait()?.is_none(), "one copy is not enough");
-        stage.fleet.kill(0)?;
-        disks[1..].iter_mut().try_for_each(Disk::mend)?;
-        let said = succeeds(push).await?;
-        assert!(said.contains("uploading again") && has(&stage, 1, &id) && has(&stage, 2, &id), "{said}");
+        fixture.fleet.kill(0)?;
+        disks[1..].iter_mut().try_for_each(Disk::repair)?;
+        let text = succeeds(push).await?;
+        assert!(text.contains("uploading again") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
         Ok(())
     })
     .await

@@ -8,15 +8,15 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use tests::{Stage, done, skipped, with_own_mounts};
+use tests::{TestFleet, run_ok, skipped, with_own_mounts};
 
 use super::{UPLOADS_ONLY, last_pushed, release, started};
 
 /// Pushes the release in `root` with this version of one small file. Returns the path of its staged large file.
-async fn push_version(stage: &Stage, root: &str, version: &str) -> Result<PathBuf> {
+async fn push_version(fixture: &TestFleet, root: &str, version: &str) -> Result<PathBuf> {
     fs::write(format!("{root}/version"), version)?;
-    done(stage, &[0], &format!("push {root} --wait")).await?;
-    Ok(stage.fleet.agents[0].state.join("releases").join(last_pushed(stage, 0).await?.id).join("data"))
+    run_ok(fixture, &[0], &format!("push {root} --wait")).await?;
+    Ok(fixture.fleet.agents[0].state.join("releases").join(last_pushed(fixture, 0).await?.id).join("data"))
 }
 
 /// Whether all of the file's disk space is shared with another file.
@@ -33,10 +33,10 @@ fn is_cloned(file: &Path) -> Result<bool> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
 async fn reflinks_share_space_but_not_writes() -> Result<()> {
-    with_own_mounts("uploads::sharing::reflinks_share_space_but_not_writes", async || {
-        let stage = Stage::set_with(1, UPLOADS_ONLY).await?;
-        let image = stage.dir().join("xfs");
-        let state = stage.fleet.agents[0].state.clone();
+    with_own_mounts(async || {
+        let fixture = TestFleet::with_service_config(1, UPLOADS_ONLY).await?;
+        let image = fixture.dir().join("xfs");
+        let state = fixture.fleet.agents[0].state.clone();
         File::create(&image)?.set_len(500 << 20)?;
         fs::create_dir_all(&state)?;
         let mount = Command::new("sh")
@@ -47,17 +47,17 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
             skipped(&format!("XFS cannot be mounted: {}", String::from_utf8_lossy(&mount.stderr)));
             return Ok(());
         }
-        let mut stage = started(stage).await?;
-        let root = release(&stage, "release-1", 5)?;
-        let first = push_version(&stage, &root, "1").await?;
-        let second = push_version(&stage, &root, "2").await?;
+        let mut fixture = started(fixture).await?;
+        let root = release(&fixture, "release-1", 5)?;
+        let first = push_version(&fixture, &root, "1").await?;
+        let second = push_version(&fixture, &root, "2").await?;
         assert!(is_cloned(&second)?);
         fs::write(&second, "overwritten")?;
         assert!(fs::read(first)? == fs::read(format!("{root}/data"))?);
-        let third = push_version(&stage, &root, "3").await?;
+        let third = push_version(&fixture, &root, "3").await?;
         assert!(fs::read(third)? == fs::read(format!("{root}/data"))?);
         // After the unmount, the service's processes could not be found by their directory.
-        stage.fleet.kill(0)?;
+        fixture.fleet.kill(0)?;
         demo::reaper::kill_using_dir(&state);
         ensure!(Command::new("umount").arg("--lazy").arg(&state).status()?.success());
         Ok(())
@@ -67,25 +67,24 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root"]
-async fn a_service_with_its_own_account_gets_hard_links_from_either_source() -> Result<()> {
-    let name = "uploads::sharing::a_service_with_its_own_account_gets_hard_links_from_either_source";
+async fn service_with_own_account_gets_hard_links() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         skipped("another account needs root");
         return Ok(());
     }
-    with_own_mounts(name, async || {
+    with_own_mounts(async || {
         for sources in [UPLOADS_ONLY, ""] {
-            let stage = Stage::set_with(1, &format!("{sources}user = 'nobody'\n")).await?;
+            let fixture = TestFleet::with_service_config(1, &format!("{sources}user = 'nobody'\n")).await?;
             // This file system has no reflinks.
-            let _disk = tests::Disk::of(&stage.fleet.agents[0])?;
-            for folder in [stage.dir(), &stage.fleet.agents[0].state] {
+            let _disk = tests::Disk::of(&fixture.fleet.agents[0])?;
+            for folder in [fixture.dir(), &fixture.fleet.agents[0].state] {
                 fs::set_permissions(folder, Permissions::from_mode(0o755))?;
             }
-            let stage = started(stage).await?;
-            let root = release(&stage, "release-1", 1)?;
+            let fixture = started(fixture).await?;
+            let root = release(&fixture, "release-1", 1)?;
             fs::remove_file(format!("{root}/bin/migrate"))?;
-            let first = push_version(&stage, &root, "1").await?;
-            let second = push_version(&stage, &root, "2").await?;
+            let first = push_version(&fixture, &root, "1").await?;
+            let second = push_version(&fixture, &root, "2").await?;
             assert_eq!(first.metadata()?.ino(), second.metadata()?.ino(), "{sources}");
         }
         Ok(())

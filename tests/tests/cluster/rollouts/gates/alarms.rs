@@ -7,26 +7,26 @@ use std::fs;
 use anyhow::Result;
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{OneDaemon, Stage, alarm_is_unknown, done, push_with_policy, says, typed, within};
+use tests::{AgentCommand, TestFleet, alarm_is_unknown, run_ok, push_with_policy, wait_for_output, run_cli, poll_until};
 
 use self::server::Server;
 
 /// A fleet with these lines in `[alarms]`. `DIR` stands for the test's directory.
-async fn serving(hosts: usize, alarms: &str) -> Result<Stage> {
-    let mut stage = Stage::headless(hosts, "[alarms]\n")?;
-    let alarms = alarms.replace("DIR", &stage.dir().to_string_lossy());
+async fn serving(hosts: usize, alarms: &str) -> Result<TestFleet> {
+    let mut fixture = TestFleet::headless(hosts, "[alarms]\n")?;
+    let alarms = alarms.replace("DIR", &fixture.dir().to_string_lossy());
     for number in 0..hosts {
-        daemon(&stage, number)
+        daemon(&fixture, number)
             .replace("[alarms]", &format!("[alarms]\npoll = '100ms'\ntimeout = '1s'\n{alarms}"))?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    Ok(stage)
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    Ok(fixture)
 }
 
-fn daemon(stage: &Stage, number: usize) -> OneDaemon {
-    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[number].config)
+fn daemon(fixture: &TestFleet, number: usize) -> AgentCommand {
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config)
 }
 
 /// A response of Prometheus with these results.
@@ -42,11 +42,11 @@ fn alarm(source: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Result<()> {
+async fn invalid_policy_is_refused_without_requests() -> Result<()> {
     let server = Server::start().await?;
-    let stage = serving(1, "").await?;
-    let file = stage.dir().join("policy.toml");
-    let release = stage.release(&Recipe::good("release-2"))?;
+    let fixture = serving(1, "").await?;
+    let file = fixture.dir().join("policy.toml");
+    let release = fixture.release(&Recipe::good("release-2"))?;
     for (policy, cause) in [
         ("[[gate]]\nname = 'hours'\nopen = ['Mon']\nzone = 'Europe/Berlim'".into(), "unknown time zone"),
         ("[[gate]]\nname = 'hours'\nclosed = ['2000-01-01..2999-01-01']".into(), "never opens"),
@@ -61,65 +61,65 @@ async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Resu
             format!("push {release} --policy"),
             format!("push {release} --dry-run --policy"),
         ] {
-            let (code, said) =
-                typed(&stage, &[0], &format!("{verb} {} --service web", file.display())).await?;
-            assert!(code != 0 && said.contains(cause), "{verb}: {code}: {said}");
+            let (code, output) =
+                run_cli(&fixture, &[0], &format!("{verb} {} --service web", file.display())).await?;
+            assert!(code != 0 && output.contains(cause), "{verb}: {code}: {output}");
         }
     }
-    assert_eq!((stage.history_at(0).await?.len(), server.requests.lock().await.len()), (1, 0));
+    assert_eq!((fixture.history_at(0).await?.len(), server.requests.lock().await.len()), (1, 0));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<()> {
+async fn url_alarm_holds_until_allowed_and_healthy() -> Result<()> {
     let server = Server::start().await?;
     let elsewhere = Server::start().await?;
     let url = &server.url;
-    let stage =
+    let fixture =
         serving(1, &format!("allow = ['{url}/web']\nheaders = [{{ url = '{url}/', file = 'DIR/token' }}]"))
             .await?;
-    let before = stage.answers().await?;
-    let push = push_with_policy(&stage, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
-    alarm_is_unknown(&stage, "token of alarms.headers").await?;
-    assert!(daemon(&stage, 0).checks().await?.said.contains("an alarm will be unknown"));
-    fs::write(stage.dir().join("token"), "Authorization: Bearer private")?;
-    alarm_is_unknown(&stage, "no answer within 1 s").await?;
+    let before = fixture.answers().await?;
+    let push = push_with_policy(&fixture, "release-2", &alarm(&format!("url = '{url}/web/ok'"))).await?;
+    alarm_is_unknown(&fixture, "token of alarms.headers").await?;
+    assert!(daemon(&fixture, 0).check().await?.output.contains("an alarm will be unknown"));
+    fs::write(fixture.dir().join("token"), "Authorization: Bearer private")?;
+    alarm_is_unknown(&fixture, "no answer within 1 s").await?;
     let redirect = format!("302 Found\r\nlocation: {}", elsewhere.url);
     for (status, cause) in
         [("404", "answered 404"), ("401", "credentials"), (&redirect, "redirects"), ("500", "answered 500")]
     {
         server.respond(status, "private").await;
-        assert!(!alarm_is_unknown(&stage, cause).await?.contains("private"));
+        assert!(!alarm_is_unknown(&fixture, cause).await?.contains("private"));
     }
     server.respond("503", "").await;
-    stage.wait_at(0, "the alarm fires", |it| tests::hold(it, "alarm_firing").is_some()).await?;
-    says(&stage, "status", &format!("last value 503; source: {url}/web/ok")).await?;
+    fixture.wait_at(0, "the alarm fires", |it| tests::hold(it, "alarm_firing").is_some()).await?;
+    wait_for_output(&fixture, "status", &format!("last value 503; source: {url}/web/ok")).await?;
 
-    daemon(&stage, 0).replace("/web']", "/other']")?;
-    stage.fleet.signal(0, Signal::HUP)?;
-    alarm_is_unknown(&stage, "is not in alarms.allow").await?;
+    daemon(&fixture, 0).replace("/web']", "/other']")?;
+    fixture.fleet.signal(0, Signal::HUP)?;
+    alarm_is_unknown(&fixture, "is not in alarms.allow").await?;
     server.respond("204", "").await;
-    assert_eq!(stage.answers().await?, before);
-    daemon(&stage, 0).replace("/other']", "/web']")?;
-    stage.fleet.signal(0, Signal::HUP)?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.answers().await?, before);
+    daemon(&fixture, 0).replace("/other']", "/web']")?;
+    fixture.fleet.signal(0, Signal::HUP)?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
 
     let request = server.requests.lock().await.remove(0);
     assert!(request.starts_with("GET /web/ok ") && request.contains("Bearer private"), "{request}");
     assert!(elsewhere.requests.lock().await.is_empty());
-    assert!(!fs::read_to_string(&stage.fleet.agents[0].log)?.contains("Bearer"));
+    assert!(!fs::read_to_string(&fixture.fleet.agents[0].log)?.contains("Bearer"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> Result<()> {
+async fn invalid_query_result_holds_without_rollback() -> Result<()> {
     let server = Server::start().await?;
-    let stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let fixture = serving(2, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}/'\nquery = 'errors{{instance=~\"$changed\"}}'", server.url);
-    let before = stage.answers().await?;
-    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
+    let before = fixture.answers().await?;
+    let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
     for (body, cause) in [
         (vector(&[]), "has no result"),
         (vector(&["1", "1"]), "has 2 results"),
@@ -128,77 +128,77 @@ async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> R
         ("<html>private".into(), "not a query result"),
     ] {
         server.respond("200", &body).await;
-        assert!(!alarm_is_unknown(&stage, cause).await?.contains("private"));
+        assert!(!alarm_is_unknown(&fixture, cause).await?.contains("private"));
     }
     server.stall().await;
-    alarm_is_unknown(&stage, "no answer within 1 s").await?;
-    let now = stage.answers().await?;
+    alarm_is_unknown(&fixture, "no answer within 1 s").await?;
+    let now = fixture.answers().await?;
     assert!(now[0] != before[0] && now[1] == before[1], "only the canary has changed: {now:?}");
     server.respond("200", &vector(&["0"])).await;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     assert!(server.requests.lock().await[0].starts_with("GET /api/v1/query?query=errors%7B"));
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_query_on_changed_hosts_that_already_fires_holds_the_start() -> Result<()> {
+async fn already_firing_query_holds_the_start() -> Result<()> {
     let server = Server::start().await?;
-    let mut stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
+    let mut fixture = serving(2, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}'\nquery = '$changed'", server.url);
-    let before = stage.answers().await?;
+    let before = fixture.answers().await?;
     server.respond("200", &vector(&["1"])).await;
-    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
-    stage.held_by("alarm_firing").await?;
-    assert_eq!((stage.migrations_of("release-2"), stage.answers().await?), (0, before));
+    let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
+    fixture.wait_for_hold("alarm_firing").await?;
+    assert_eq!((fixture.migrations_of("release-2"), fixture.answers().await?), (0, before));
     assert!(server.requests.lock().await.iter().any(|request| request.contains("h1%7Ch2")));
     server.respond("200", &vector(&["0"])).await;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn a_comparison_that_was_never_asked_holds_a_single_host_until_it_is_opened() -> Result<()> {
+async fn comparison_holds_a_single_host_until_opened() -> Result<()> {
     let server = Server::start().await?;
-    let mut stage = serving(1, &format!("allow = ['{}']", server.url)).await?;
+    let mut fixture = serving(1, &format!("allow = ['{}']", server.url)).await?;
     let source = format!("prometheus = '{}'\nquery = '$changed > bool $unchanged'", server.url);
     server.respond("200", &vector(&["0"])).await;
-    let push = push_with_policy(&stage, "release-2", &alarm(&source)).await?;
-    stage.held_by("alarm_unknown").await?;
-    done(&stage, &[0], "gate open errors --reason one-host --yes").await?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    let push = push_with_policy(&fixture, "release-2", &alarm(&source)).await?;
+    fixture.wait_for_hold("alarm_unknown").await?;
+    run_ok(&fixture, &[0], "gate open errors --reason one-host --yes").await?;
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_is_read_by_each_leader_and_rolls_back_only_with_exit_code_1() -> Result<()> {
-    let mut stage = serving(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
-    let new = stage.dir().join("new");
-    let script = stage.dir().join("smoke");
+async fn program_alarm_rolls_back_only_on_exit_code_1() -> Result<()> {
+    let mut fixture = serving(3, "program.smoke.command = ['sh', 'DIR/smoke']").await?;
+    let new = fixture.dir().join("new");
+    let script = fixture.dir().join("smoke");
     let after_the_canary = |line: &str| {
         fs::write(&new, format!("[ -n \"$DEPLOYINATOR_CHANGED\" ] || exit 0\n{line}\n"))?;
         fs::rename(&new, &script)
     };
     after_the_canary("sleep 600")?;
-    let before = stage.answers().await?;
-    let push = push_with_policy(&stage, "release-2", &alarm("program = 'smoke'")).await?;
-    alarm_is_unknown(&stage, "raise alarms.program.smoke.timeout").await?;
+    let before = fixture.answers().await?;
+    let push = push_with_policy(&fixture, "release-2", &alarm("program = 'smoke'")).await?;
+    alarm_is_unknown(&fixture, "raise alarms.program.smoke.timeout").await?;
     after_the_canary(
         "echo $DEPLOYINATOR_SERVICE/$DEPLOYINATOR_ALARM/$DEPLOYINATOR_CHANGED/$DEPLOYINATOR_UNCHANGED >&2; exit 2",
     )?;
-    alarm_is_unknown(&stage, "exited with code 2: web/errors/h1/h2 h3").await?;
+    alarm_is_unknown(&fixture, "exited with code 2: web/errors/h1/h2 h3").await?;
 
-    within("all hosts vote", async || tests::show(&stage, 0).await.ok().filter(|it| it.voters.len() == 3))
+    poll_until("all hosts vote", async || tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == 3))
         .await?;
-    let leader = stage.leader().await?;
-    stage.fleet.kill(leader)?;
-    stage.another_leads(leader).await?;
-    stage.fleet.start(leader)?;
-    says(&stage, "status", "exited with code 2").await?;
+    let leader = fixture.leader().await?;
+    fixture.fleet.kill(leader)?;
+    fixture.wait_for_new_leader(leader).await?;
+    fixture.fleet.start(leader)?;
+    wait_for_output(&fixture, "status", "exited with code 2").await?;
     after_the_canary("exit 1")?;
-    assert_eq!(stage.watch(&push).ended().await?.exit_code, 1);
-    assert_eq!(stage.answers().await?, before);
-    assert!(done(&stage, &[0], "events").await?.contains("alarm errors"));
+    assert_eq!(fixture.watch(&push).ended().await?.exit_code, 1);
+    assert_eq!(fixture.answers().await?, before);
+    assert!(run_ok(&fixture, &[0], "events").await?.contains("alarm errors"));
     Ok(())
 }

@@ -7,7 +7,7 @@ use demo::{
     fleet::{BESIDE_PORT, SERVICE_PORT},
     releases::Recipe,
 };
-use tests::{OneDaemon, Stage, done, policy, says, service_pids, within};
+use tests::{AgentCommand, TestFleet, run_ok, policy, wait_for_output, service_pids, poll_until};
 
 use super::install;
 
@@ -23,48 +23,48 @@ esac
 rmdir "busy-$DEPLOYINATOR_HOST"
 "#;
 
-fn program(stage: &Stage, number: usize) -> PathBuf {
-    stage.dir().join(format!("balancer-{number}"))
+fn program(fixture: &TestFleet, number: usize) -> PathBuf {
+    fixture.dir().join(format!("balancer-{number}"))
 }
 
 /// A fleet that serves a release. Each host has its own command.
-async fn serving(hosts: usize, service: &str) -> Result<Stage> {
-    let mut stage = Stage::headless(hosts, "")?;
-    for (number, agent) in stage.fleet.agents.iter().enumerate() {
-        let path = program(&stage, number);
+async fn serving(hosts: usize, service: &str) -> Result<TestFleet> {
+    let mut fixture = TestFleet::headless(hosts, "")?;
+    for (number, agent) in fixture.fleet.agents.iter().enumerate() {
+        let path = program(&fixture, number);
         install(&path, BALANCER).await?;
         let keys =
             format!("[service.web]\n{service}\nbalancer = {{ kind = 'program', command = [{path:?}] }}");
-        OneDaemon::new(stage.agent_program(), &agent.config).replace("[service.web]", &keys)?;
+        AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.web]", &keys)?;
     }
-    stage.fleet.start_all()?;
-    stage.fleet.formed().await?;
-    stage.serve(&Recipe::good("release-1")).await?;
-    Ok(stage)
+    fixture.fleet.start_all()?;
+    fixture.fleet.formed().await?;
+    fixture.serve(&Recipe::good("release-1")).await?;
+    Ok(fixture)
 }
 
-fn changes(stage: &Stage) -> Vec<String> {
-    fs::read_to_string(stage.dir().join("changes")).unwrap_or_default().lines().map(str::to_owned).collect()
+fn changes(fixture: &TestFleet) -> Vec<String> {
+    fs::read_to_string(fixture.dir().join("changes")).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn with_beside_all_new_instances_join_before_the_old_ones_leave() -> Result<()> {
-    let stage = serving(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
-    stage.serve(&Recipe::good("release-2")).await?;
-    within("both old instances have left", async || (changes(&stage).len() >= 6).then_some(())).await?;
+async fn new_instances_join_before_old_ones_leave() -> Result<()> {
+    let fixture = serving(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
+    fixture.serve(&Recipe::good("release-2")).await?;
+    poll_until("both old instances have left", async || (changes(&fixture).len() >= 6).then_some(())).await?;
     let expected = [("join", SERVICE_PORT), ("join", BESIDE_PORT), ("leave", SERVICE_PORT)];
     let expected = expected.map(|(action, port)| [port, port + 1].map(|port| format!("{action} {port}")));
-    assert_eq!(changes(&stage), expected.concat());
+    assert_eq!(changes(&fixture), expected.concat());
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_program_on_one_host_stops_no_host_and_status_gives_the_fix() -> Result<()> {
-    let stage = serving(2, "").await?;
-    let pids = || stage.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
-    let before = (pids(), changes(&stage));
-    let path = program(&stage, 1);
+async fn broken_program_is_reported_and_stops_no_host() -> Result<()> {
+    let fixture = serving(2, "").await?;
+    let pids = || fixture.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
+    let before = (pids(), changes(&fixture));
+    let path = program(&fixture, 1);
     for (number, (text, cause)) in (2..).zip([
         (Some("sleep 600"), "did not exit within 10 s; find out where it hangs, or raise service.web.balancer.timeout"),
         (Some("echo fine"), "printed \"fine\", but must print one line that begins with absent,"),
@@ -75,15 +75,15 @@ async fn a_broken_program_on_one_host_stops_no_host_and_status_gives_the_fix() -
             Some(text) => install(&path, text).await?,
             None => fs::remove_file(&path)?,
         }
-        let release = stage.release(&Recipe::good(&format!("release-{number}")))?;
-        let push = stage.push(&release, policy()).await?;
-        says(&stage, "status", cause).await?;
-        done(&stage, &[0], "abort --service web").await?;
-        stage.watch(&push).ended().await?;
-        assert_eq!((pids(), changes(&stage)), before, "{cause}");
+        let release = fixture.release(&Recipe::good(&format!("release-{number}")))?;
+        let push = fixture.push(&release, policy()).await?;
+        wait_for_output(&fixture, "status", cause).await?;
+        run_ok(&fixture, &[0], "abort --service web").await?;
+        fixture.watch(&push).ended().await?;
+        assert_eq!((pids(), changes(&fixture)), before, "{cause}");
     }
-    let checked = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config).checks().await?;
-    assert!(checked.said.contains("warning: service web: no rollout can start: run "), "{checked:#?}");
+    let checked = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config).check().await?;
+    assert!(checked.output.contains("warning: service web: no rollout can start: run "), "{checked:#?}");
     install(&path, BALANCER).await?;
-    stage.serve(&Recipe::good("release-9")).await.map(drop)
+    fixture.serve(&Recipe::good("release-9")).await.map(drop)
 }

@@ -2,20 +2,20 @@
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
-use tests::{PATIENCE, Stage, done, ends_with, for_each_release, says, within};
+use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, for_each_release, wait_for_output, poll_until};
 
 use super::{REVIEW, policy_file, push, start};
 
 async fn old_cli(
-    stage: &Stage,
+    fixture: &TestFleet,
     release: Released,
     arguments: &str,
     (code, words): (i32, &str),
 ) -> Result<()> {
     let mut command = tokio::process::Command::new(release.agent()?.with_file_name("deployinator"));
-    command.env_clear().env("DEPLOYINATOR_AGENTS", stage.fleet.agents[0].address.to_string());
+    command.env_clear().env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[0].address.to_string());
     command.args(arguments.split(' ')).args(["--service", "web"]).kill_on_drop(true);
-    let output = tokio::time::timeout(PATIENCE, command.output()).await??;
+    let output = tokio::time::timeout(WAIT_TIMEOUT, command.output()).await??;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(
         output.status.code() == Some(code) && text.contains(words),
@@ -25,56 +25,56 @@ async fn old_cli(
     Ok(())
 }
 
-async fn an_old_command_line_drops_no_key_and_waits_at_gates(release: Released) -> Result<()> {
-    let mut stage = Stage::plaintext(1).await?;
-    start(&mut stage).await?;
-    let plain = policy_file(&stage, "plain", "")?;
-    let push = format!("push {}", stage.release(&demo::releases::Recipe::good("second"))?);
-    old_cli(&stage, release, &format!("policy set {plain}"), (0, "")).await?;
+async fn old_cli_drops_no_key_and_waits_at_gates(release: Released) -> Result<()> {
+    let mut fixture = TestFleet::plaintext(1).await?;
+    start(&mut fixture).await?;
+    let plain = policy_file(&fixture, "plain", "")?;
+    let push = format!("push {}", fixture.release(&demo::releases::Recipe::good("second"))?);
+    old_cli(&fixture, release, &format!("policy set {plain}"), (0, "")).await?;
     for stored in ["wave = '50%'", "order = 'zone'", "downtime = true", "contract_after = 'manual'", REVIEW] {
-        stage.set_policy(stored).await?;
+        fixture.set_policy(stored).await?;
         for arguments in [format!("policy set {plain}"), format!("{push} --policy {plain}")] {
-            old_cli(&stage, release, &arguments, (5, "which this client would drop")).await?;
+            old_cli(&fixture, release, &arguments, (5, "which this client would drop")).await?;
         }
     }
-    old_cli(&stage, release, &push, (0, "")).await?;
-    stage.held_by("gate_approval").await?;
-    old_cli(&stage, release, "status", (0, "0 of 2 approvals")).await?;
-    done(&stage, &[0], "gate open review --reason urgent --yes").await?;
-    old_cli(&stage, release, "watch", (0, "")).await
+    old_cli(&fixture, release, &push, (0, "")).await?;
+    fixture.wait_for_hold("gate_approval").await?;
+    old_cli(&fixture, release, "status", (0, "0 of 2 approvals")).await?;
+    run_ok(&fixture, &[0], "gate open review --reason urgent --yes").await?;
+    old_cli(&fixture, release, "watch", (0, "")).await
 }
 
-async fn a_fleet_with_an_old_agent_refuses_what_it_would_ignore(release: Released) -> Result<()> {
-    let mut stage = Stage::plaintext(3).await?;
-    stage.fleet.agents[0].program = Some(release.agent()?);
-    start(&mut stage).await?;
-    let gated = policy_file(&stage, "gated", REVIEW)?;
+async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Result<()> {
+    let mut fixture = TestFleet::plaintext(3).await?;
+    fixture.fleet.agents[0].program = Some(release.agent()?);
+    start(&mut fixture).await?;
+    let gated = policy_file(&fixture, "gated", REVIEW)?;
     for arguments in [
         format!("policy set {gated}"),
-        format!("policy set {}", policy_file(&stage, "share", "max_unavailable = '50%'")?),
-        push(&stage, "second", &format!("--policy {gated}"))?,
+        format!("policy set {}", policy_file(&fixture, "share", "max_unavailable = '50%'")?),
+        push(&fixture, "second", &format!("--policy {gated}"))?,
         "freeze --reason incident".into(),
         "rollback --quarantine --reason bad".into(),
     ] {
         for agent in [0, 1] {
-            ends_with(&stage, &[], agent, &arguments, (5, "upgrade")).await?;
+            expect_exit(&fixture, &[], agent, &arguments, (5, "upgrade")).await?;
         }
     }
     // The old agent can read the rights that a new one adds to a push.
-    let options = format!("--wait --policy {}", policy_file(&stage, "plain", "")?);
-    done(&stage, &[1], &push(&stage, "second", &options)?).await?;
+    let options = format!("--wait --policy {}", policy_file(&fixture, "plain", "")?);
+    run_ok(&fixture, &[1], &push(&fixture, "second", &options)?).await?;
 
-    stage.fleet.stop(0).await?;
-    stage.fleet.agents[0].program = None;
-    stage.fleet.start(0)?;
-    stage.wait_at(0, "the level is raised", |status| !status.stale && status.fleet_level >= 3).await?;
+    fixture.fleet.stop(0).await?;
+    fixture.fleet.agents[0].program = None;
+    fixture.fleet.start(0)?;
+    fixture.wait_at(0, "the level is raised", |status| !status.stale && status.fleet_level >= 3).await?;
     // The status comes from the leader, and this agent's replica may still lack the new level.
-    within("the policy is accepted", async || stage.set_policy(REVIEW).await.ok()).await?;
-    says(&stage, "policy show", "review").await.map(drop)
+    poll_until("the policy is accepted", async || fixture.set_policy(REVIEW).await.ok()).await?;
+    wait_for_output(&fixture, "policy show", "review").await.map(drop)
 }
 
 for_each_release!(
     below level 3:
-    an_old_command_line_drops_no_key_and_waits_at_gates,
-    a_fleet_with_an_old_agent_refuses_what_it_would_ignore
+    old_cli_drops_no_key_and_waits_at_gates,
+    old_agent_makes_the_fleet_refuse_new_features
 );

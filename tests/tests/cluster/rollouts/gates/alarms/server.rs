@@ -9,7 +9,7 @@ use tokio::{
     sync::Mutex,
 };
 
-/// It hangs until it has a response, and ends with the test's runtime.
+/// Requests hang until a response is set. The server stops with the test's runtime.
 #[derive(Clone, Default)]
 pub(super) struct Server {
     pub(super) url: String,
