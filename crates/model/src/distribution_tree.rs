@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_host_sends_more_than_one_copy_and_the_trees_are_shallow() {
+    fn trees_are_shallow_and_hosts_send_one_copy() {
         for count in (1..70).chain([1000_usize]) {
             let seed = count;
             let mut halves_sent = vec![0; count + 1];

@@ -214,28 +214,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked_where_they_enter() {
+    fn invalid_names_are_rejected() {
         for bad in ["", "-a", "a b", "a/b", "ü", &"x".repeat(64)] {
             assert!(bad.parse::<HostId>().is_err(), "{bad:?} was accepted");
-            assert!(serde_check(bad), "{bad:?} was read");
+            assert!(fails_to_deserialize(bad), "{bad:?} was read");
         }
         assert_eq!("i-0abc.eu_1".parse::<HostId>().unwrap().as_str(), "i-0abc.eu_1");
     }
 
-    fn serde_check(bad: &str) -> bool {
+    fn fails_to_deserialize(bad: &str) -> bool {
         use serde::de::{IntoDeserializer, value::Error};
         HostId::deserialize(IntoDeserializer::<Error>::into_deserializer(bad.to_owned())).is_err()
     }
 
     #[test]
-    fn a_fence_of_a_later_incarnation_is_newer_whatever_its_revision() {
+    fn fences_order_by_incarnation_first() {
         let old = Fence { incarnation: Incarnation(1), revision: Revision(900) };
         let new = Fence { incarnation: Incarnation(2), revision: Revision(3) };
         assert!(old < new);
     }
 
     #[test]
-    fn every_next_life_is_newer_than_all_that_it_follows_whatever_is_drawn() {
+    fn next_incarnation_is_newer_for_any_nonce() {
         let first = Incarnation::default();
         let [a, b] = [first.next(7), first.next(u32::MAX)];
         assert!(first < a && a != b && a.counter() == 2 && b.nonce() == u32::MAX);
@@ -243,6 +243,6 @@ mod tests {
         // Legacy incarnations have no random part.
         assert!(Incarnation(9) < Incarnation(9).next(0) && Incarnation(9).next(0).counter() == 10);
         let last = Incarnation(u64::MAX);
-        assert_eq!(last.next(3).counter(), last.counter(), "it ends without starting again");
+        assert_eq!(last.next(3).counter(), last.counter(), "the counter saturates");
     }
 }

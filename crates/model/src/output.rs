@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_cannot_act_on_a_terminal_or_a_runner() {
+    fn terminal_and_ci_commands_are_escaped() {
         assert_eq!(neutral("a\x1b[2J\rb\nc\u{9b}\u{202e}\td\r"), "a^[[2J^Mb^Jc<U+009B><U+202E>\td");
         assert_eq!(neutral("x ###[error]y ##vso[task.complete]"), "x ### [error]y ## vso[task.complete]");
         assert_eq!(neutral("::1 - GET / ## ü"), "::1 - GET / ## ü");

@@ -267,14 +267,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_not_set_is_not_written() {
+    fn unset_keys_are_not_serialized() {
         let written = serde_json::to_value(DEFAULTS).unwrap();
         assert_eq!(keys(&written), FIRST_RELEASE_KEYS);
         assert_eq!(keys(&written["deadlines"]), ["drain", "healthy", "join", "migrate", "stage"]);
     }
 
     #[test]
-    fn keys_of_a_later_release_do_no_harm_in_the_log() {
+    fn unknown_keys_in_the_log_are_ignored() {
         let mut policy = serde_json::to_value(DEFAULTS).unwrap();
         policy["hooks"] = json!([{ "kind": "window" }]);
         policy["deadlines"]["gate"] = json!(5);

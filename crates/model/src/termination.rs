@@ -159,7 +159,7 @@ mod tests {
     }
 
     /// An assignment with one service, excluded and drained by the given operators.
-    fn known(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
+    fn assignment(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
         let here = ServiceAssignment {
             held_by_system: false,
             falls_back: false,
@@ -181,47 +181,47 @@ mod tests {
     }
 
     /// The resulting requests, each with its operator's name.
-    fn asked(notice: Option<&Notice>, known: &Assignment) -> Vec<(Request, String)> {
-        requests(notice, &host(), known).into_iter().map(|(_, by, request)| (request, by.name)).collect()
+    fn requested(notice: Option<&Notice>, assignment: &Assignment) -> Vec<(Request, String)> {
+        requests(notice, &host(), assignment).into_iter().map(|(_, by, request)| (request, by.name)).collect()
     }
 
     #[test]
-    fn a_host_that_is_taken_away_leaves_without_a_slot_and_is_asked_for_once() {
+    fn notice_excludes_and_drains_the_host_once() {
         let host = host();
         let group = Initiator::Group.name();
         let notice = terminated();
         let exclude = (Request::Exclude { host: host.clone() }, group.to_owned());
         let drain = (Request::Drain { host }, group.to_owned());
-        assert_eq!(asked(Some(&notice), &known(None, None)), [exclude.clone(), drain.clone()]);
-        assert_eq!(asked(Some(&notice), &known(by(group), None)), std::slice::from_ref(&drain));
-        assert_eq!(asked(Some(&notice), &known(by(group), by(group))), []);
+        assert_eq!(requested(Some(&notice), &assignment(None, None)), [exclude.clone(), drain.clone()]);
+        assert_eq!(requested(Some(&notice), &assignment(by(group), None)), std::slice::from_ref(&drain));
+        assert_eq!(requested(Some(&notice), &assignment(by(group), by(group))), []);
         // An operator's drain may be waiting for a slot, so the host must still be excluded.
-        assert_eq!(asked(Some(&notice), &known(None, by("ann"))), [exclude]);
-        assert_eq!(asked(Some(&notice), &known(by("ann"), None)), [drain]);
+        assert_eq!(requested(Some(&notice), &assignment(None, by("ann"))), [exclude]);
+        assert_eq!(requested(Some(&notice), &assignment(by("ann"), None)), [drain]);
     }
 
     #[test]
-    fn an_older_agent_that_does_not_tell_who_asked_is_not_asked_again_and_again() {
-        let mut known = known(None, by("ann"));
-        known.services.values_mut().for_each(|here| here.parked_by = None);
-        assert_eq!(asked(Some(&terminated()), &known), []);
-        assert_eq!(asked(None, &known), []);
+    fn drain_without_an_operator_is_not_repeated() {
+        let mut assignment = assignment(None, by("ann"));
+        assignment.services.values_mut().for_each(|here| here.parked_by = None);
+        assert_eq!(requested(Some(&terminated()), &assignment), []);
+        assert_eq!(requested(None, &assignment), []);
     }
 
     #[test]
-    fn a_host_that_stays_after_all_comes_back_unless_an_operator_wants_it_out() {
+    fn withdrawn_notice_undoes_only_its_own_requests() {
         let host = host();
         let spot = Initiator::Spot.name();
         let include = (Request::Include { host: host.clone() }, spot.to_owned());
         let admit = (Request::Admit { host }, spot.to_owned());
-        assert_eq!(asked(None, &known(by(spot), by(spot))), [include.clone(), admit]);
-        assert_eq!(asked(None, &known(by(spot), by("ann"))), [include]);
-        assert_eq!(asked(None, &known(by("ann"), by("ann"))), []);
-        assert_eq!(asked(None, &known(None, None)), []);
+        assert_eq!(requested(None, &assignment(by(spot), by(spot))), [include.clone(), admit]);
+        assert_eq!(requested(None, &assignment(by(spot), by("ann"))), [include]);
+        assert_eq!(requested(None, &assignment(by("ann"), by("ann"))), []);
+        assert_eq!(requested(None, &assignment(None, None)), []);
     }
 
     #[test]
-    fn a_host_may_go_when_nothing_of_it_gets_requests() {
+    fn termination_waits_until_traffic_has_stopped() {
         use PhaseKind::{Draining, Granted, Joining, Parked, Soaking, Steady, Stopping};
         let absent = TargetHealth::Absent;
         let draining = TargetHealth::Draining;

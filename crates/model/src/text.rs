@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_is_marked() {
+    fn decode_handles_byte_order_marks() {
         let marked = [b"\xef\xbb\xbf", TEXT.as_bytes()].concat();
         for bytes in [
             TEXT.as_bytes().to_vec(),
@@ -77,11 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_told_for_certain_is_refused() {
+    fn decode_rejects_ambiguous_or_damaged_text() {
         assert_eq!(decode(b"a = 1\n# caf\xe9\n"), Err(NotText::Encoding { line: 2 }));
         assert_eq!(decode(&utf16(0xfeff, u16::to_le_bytes)[2..]), Err(NotText::Unmarked));
         assert_eq!(decode(&utf16(0xfeff, u16::to_be_bytes)[2..]), Err(NotText::Unmarked));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::Damaged));
-        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(NotText::Damaged), "half a pair");
+        assert_eq!(decode(b"\xff\xfe\x00\xd8"), Err(NotText::Damaged), "unpaired surrogate");
     }
 }

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn who_slept_through_two_recoveries_still_finds_the_last_one_and_a_cluster_rebuilt_twice_is_noticed() {
+    fn lineage_spans_recoveries_and_detects_rivals() {
         for (theirs, mine, expected) in [
             (("c1", ""), ("c1", ""), Lineage::Same),
             (("r2", "c1"), ("c1", ""), Lineage::Successor),
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_went_over_is_in_the_new_cluster_and_can_tell_of_the_old_one() {
+    fn switched_record_keeps_its_predecessors() {
         let record = Record {
             round: 4,
             standing: FormingState::Member { cluster: "c1".parse().unwrap() },
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_there_were_recoveries_is_still_read() {
+    fn record_without_predecessors_round_trips() {
         let old = r#"{"round":1,"standing":{"member":{"cluster":"c1"}},"gone":{}}"#;
         let record: Record = serde_json::from_str(old).unwrap();
         assert_eq!(record.succession(), Some(succession("c1", "")));

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_that_leave_pass_their_vote_on_where_another_can_take_it() {
+    fn leaving_voters_are_replaced_where_possible() {
         #[rustfmt::skip]
         let table = [
             // hosts in launch order        current             leaving   voters
@@ -135,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn so_many_hosts_want_so_many_voters() {
+    fn voter_count_follows_fleet_size() {
         for (hosts, voters) in [(0, 0), (1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (100, 5)] {
             assert_eq!(voters_wanted(hosts), voters, "{hosts} hosts");
         }
     }
 
     #[test]
-    fn voters_by_table() {
+    fn choice_respects_current_voters_zones_and_age() {
         #[rustfmt::skip]
         let table = [
             // hosts in launch order        current             gone      voters

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_limit_and_differ_between_hosts() {
+    fn backoff_doubles_with_per_host_jitter() {
         let pauses: Vec<_> = (0..8).map(|n| jittered(STAGE_BACKOFF, n, 7).as_millis()).collect();
         for (n, pause) in pauses.iter().enumerate() {
             let plain = (1000 << n).min(30_000);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_superseded_call_holds_the_next_one_back_until_it_is_answered() {
+    fn superseded_call_blocks_the_next_until_answered() {
         let mut call = Call::default();
         call.schedule(Timestamp(0));
         call.sent(Ticket(1));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_superseded_call_that_is_never_answered_holds_nothing_for_ever() {
+    fn superseded_call_times_out() {
         let mut call = Call::default();
         call.sent(Ticket(1));
         call.supersede(Timestamp(0));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_told_with_the_next_try_and_lasts_since_it_began_or_since_the_host_was_frozen() {
+    fn failed_call_tracks_retry_and_failure_times() {
         let mut call = Call::default();
         let fails = |call: &mut Call, ms| {
             call.sent(Ticket(1));

@@ -35,7 +35,7 @@ fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T,
 }
 
 #[test]
-fn the_trial_keeps_its_format() {
+fn trial_keeps_its_format() {
     let [activate, confirm, boot, drain, soak] = [1, 2, 3, 4, 5].map(Duration::from_secs);
     let limits = Limits { activate, confirm, boot, drain, soak };
     let plan = Plan {
@@ -58,13 +58,13 @@ fn the_trial_keeps_its_format() {
 }
 
 #[test]
-fn the_signal_keeps_its_format() {
+fn signal_keeps_its_format() {
     let signal = Signal { fence: FENCE, step: 4, fault: Some(Fault::new(Blame::Asked, "aborted")) };
     assert_golden(&signal, include_str!("golden/signal.json"));
 }
 
 #[test]
-fn the_ledger_keeps_its_format() {
+fn ledger_keeps_its_format() {
     let ledger = Ledger {
         current: Some(release("b")),
         system: Some("system-b".into()),
@@ -86,7 +86,7 @@ fn the_ledger_keeps_its_format() {
 }
 
 #[test]
-fn a_host_that_never_had_an_index_undoes_only_the_newer_releases() {
+fn unknown_index_undoes_only_newer_releases() {
     let mut ledger = Ledger::default();
     ledger.keep(Some(release("b")), Some("image".into()), Some("system-b".into()));
     ledger.keep(Some(release("c")), Some("system-b".into()), Some("system-c".into()));

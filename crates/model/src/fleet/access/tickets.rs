@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_that_is_forgotten_stays_used() {
+    fn evicted_ticket_cannot_be_reused() {
         let ticket = |ends| Ticket { ends: WallTime(ends), number: "n".into() };
         let mut tickets = Tickets::default();
         for ends in 1..=2000 {

@@ -190,13 +190,13 @@ mod tests {
     };
     use super::*;
 
-    fn of(lab: &Lab) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
+    fn kept_and_completed(lab: &Lab) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
         let assignment = lab.fleet.assignment(&h(1));
         (assignment.services[&web()].keep.clone(), assignment.completed)
     }
 
     #[test]
-    fn a_step_of_one_host_concerns_no_other() {
+    fn host_step_reassigns_only_that_host() {
         let mut lab = Lab::serving(3);
         lab.staged("b");
         lab.wave(&[1, 2, 3]);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_two_that_completed_are_kept_whatever_failed_since() {
+    fn last_two_completed_releases_are_kept() {
         let mut lab = Lab::serving(1);
         lab.completes("b");
         lab.completes("c");
@@ -217,19 +217,19 @@ mod tests {
             lab.wave(&[1]);
             lab.grant(1).unwrap();
             lab.begins(1);
-            assert_eq!(of(&lab).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
+            assert_eq!(kept_and_completed(&lab).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
             lab.fails(1);
             lab.reverts(1);
             let rollout = lab.active();
             lab.step(Step::Complete { rollout }).unwrap();
         }
-        let (keep, completed) = of(&lab);
+        let (keep, completed) = kept_and_completed(&lab);
         assert!(keep.is_superset(&[id("b"), id("c")].into()) && !keep.contains(&id("x")), "{keep:?}");
-        assert_eq!(completed, [id("a"), id("b"), id("c")].into(), "what failed goes before them");
+        assert_eq!(completed, [id("a"), id("b"), id("c")].into(), "failed releases are collected first");
     }
 
     #[test]
-    fn what_one_service_collects_is_never_what_another_one_needs() {
+    fn releases_of_other_services_are_kept() {
         let mut lab = Lab::serving(1);
         let api: ServiceName = "api".parse().unwrap();
         let mut fleet = lab.fleet.clone();
@@ -243,6 +243,6 @@ mod tests {
         }
         let keep = &lab.fleet.assignment(&h(1)).services[&web()].keep;
         assert!(keep.contains(&id("a")), "api runs it: {keep:?}");
-        assert!(!keep.contains(&id("b")), "nobody does: {keep:?}");
+        assert!(!keep.contains(&id("b")), "no service runs it: {keep:?}");
     }
 }

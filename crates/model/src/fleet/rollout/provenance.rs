@@ -103,15 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_said_is_told() {
-        let of = |git_rev: &str, ci_run: &str, author: &str| {
+    fn display_omits_empty_fields() {
+        let display = |git_rev: &str, ci_run: &str, author: &str| {
             Provenance { git_rev: git_rev.into(), ci_run: ci_run.into(), author: author.into() }.to_string()
         };
-        assert_eq!(of("1a2b", "https://ci/1", "ann"), "git 1a2b by ann, https://ci/1");
-        assert_eq!(of("1a2b", "", ""), "git 1a2b");
-        assert_eq!(of("", "https://ci/1", "ann"), "by ann, https://ci/1");
-        assert_eq!(of("", "https://ci/1", ""), "https://ci/1");
-        assert_eq!(of("", "", ""), "");
+        assert_eq!(display("1a2b", "https://ci/1", "ann"), "git 1a2b by ann, https://ci/1");
+        assert_eq!(display("1a2b", "", ""), "git 1a2b");
+        assert_eq!(display("", "https://ci/1", "ann"), "by ann, https://ci/1");
+        assert_eq!(display("", "https://ci/1", ""), "https://ci/1");
+        assert_eq!(display("", "", ""), "");
         assert!(Provenance::default().is_empty());
     }
 }

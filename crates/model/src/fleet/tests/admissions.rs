@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn who_is_admitted_during_a_roll_back_does_not_start_what_is_taken_back() {
+fn admit_during_rollback_skips_the_aborted_release() {
     let mut lab = Lab::serving_with(3, policy(3));
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -13,13 +13,13 @@ fn who_is_admitted_during_a_roll_back_does_not_start_what_is_taken_back() {
     lab.grant(2).unwrap();
     lab.begins(2);
     lab.ask(Request::Abort { leave: false });
-    assert!(lab.service().quarantine.is_empty(), "an abort condemns nothing");
+    assert!(lab.service().quarantine.is_empty(), "an abort quarantines nothing");
     assert_eq!(lab.ask(Request::Admit { host: h(1) }), Reply::Done);
     assert_eq!(lab.here(1).change.as_ref().unwrap().to, None);
 }
 
 #[test]
-fn a_host_that_is_admitted_before_it_left_stays() {
+fn admit_cancels_an_unstarted_drain() {
     let mut lab = Lab::serving(2);
     lab.ask(Request::Drain { host: h(1) });
     lab.step(Step::Park { host: h(1) }).unwrap();
@@ -28,7 +28,7 @@ fn a_host_that_is_admitted_before_it_left_stays() {
 }
 
 #[test]
-fn who_is_let_in_again_during_a_roll_back_goes_back_too() {
+fn readmitted_host_joins_the_rollback() {
     for (out, again) in [
         (Request::Drain { host: h(1) }, Request::Admit { host: h(1) }),
         (Request::Exclude { host: h(1) }, Request::Include { host: h(1) }),
@@ -43,9 +43,9 @@ fn who_is_let_in_again_during_a_roll_back_goes_back_too() {
         lab.begins(2);
         lab.fails(2);
         let rollback = lab.active();
-        assert!(!lab.rollout(rollback).parts.contains_key(&h(1)), "it is an operator's");
+        assert!(!lab.rollout(rollback).parts.contains_key(&h(1)), "an operator took h1 out");
         assert_eq!(lab.ask(again), Reply::Done);
-        assert_eq!(lab.part(rollback, 1), PartState::Pending, "it serves what is taken back");
+        assert_eq!(lab.part(rollback, 1), PartState::Pending, "h1 serves the failed release");
         lab.reverts(2);
         assert!(lab.step(Step::Complete { rollout: rollback }).is_err(), "h1 is not back yet");
         lab.finishes();
@@ -54,7 +54,7 @@ fn who_is_let_in_again_during_a_roll_back_goes_back_too() {
 }
 
 #[test]
-fn a_host_is_not_admitted_with_a_release_that_was_condemned_meanwhile() {
+fn admit_does_not_start_a_quarantined_release() {
     let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     lab.staged("b");
     lab.wave(&[1]);
@@ -69,7 +69,7 @@ fn a_host_is_not_admitted_with_a_release_that_was_condemned_meanwhile() {
     assert!(lab.service().quarantine.contains_key(&id("b")));
     assert_eq!(lab.ask(Request::Admit { host: h(1) }), Reply::Done);
     let change = lab.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
-    assert_eq!((change.to, change.park), (None, false), "P6: it does not start what failed");
+    assert_eq!((change.to, change.park), (None, false), "P6: a failed release must not start");
     lab.changes(1);
     assert_eq!((lab.here(1).current_id(), lab.here(1).availability), (None, Availability::Out));
     assert!(lab.here(1).counted, "P1: it is out, and counts");
@@ -88,7 +88,7 @@ fn both_changing() -> Lab {
 }
 
 #[test]
-fn who_is_let_in_again_in_mid_step_of_what_is_taken_back_goes_back_too() {
+fn host_included_mid_change_joins_the_rollback() {
     for excluded_during in [false, true] {
         let mut lab = both_changing();
         if !excluded_during {
@@ -104,14 +104,14 @@ fn who_is_let_in_again_in_mid_step_of_what_is_taken_back_goes_back_too() {
         assert_eq!(lab.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
         // The host finished its change before it received the request to revert.
         lab.changes(1);
-        assert_no(&lab.step(Step::Complete { rollout: rollback }), "host not free");
+        assert_step_refused(&lab.step(Step::Complete { rollout: rollback }), "host not free");
         lab.finishes();
-        assert_eq!(lab.here(1).current_id(), Some(&id("a")), "P12: it is said to be rolled back");
+        assert_eq!(lab.here(1).current_id(), Some(&id("a")), "P12: the rollback covers h1");
     }
 }
 
 #[test]
-fn who_is_let_in_twice_keeps_its_turn_in_the_roll_back() {
+fn repeated_include_keeps_the_rollback_turn() {
     let mut lab = both_changing();
     lab.changes(1);
     lab.fails(2);
@@ -124,7 +124,7 @@ fn who_is_let_in_twice_keeps_its_turn_in_the_roll_back() {
 }
 
 #[test]
-fn a_host_that_is_excluded_and_included_continues_its_turn_in_the_rollback() {
+fn exclude_then_include_continues_the_rollback_turn() {
     for (mut lab, expected) in [(Lab::serving(2), PartState::Pending), (Lab::newest(2), PartState::Changing)]
     {
         lab.staged("b");
@@ -144,7 +144,7 @@ fn a_host_that_is_excluded_and_included_continues_its_turn_in_the_rollback() {
 }
 
 #[test]
-fn who_is_admitted_during_a_push_is_not_put_into_it() {
+fn admitted_host_does_not_rejoin_a_push() {
     let mut lab = Lab::serving(3);
     let rollout = lab.staged("b");
     lab.ask(Request::Drain { host: h(3) });
@@ -157,7 +157,7 @@ fn who_is_admitted_during_a_push_is_not_put_into_it() {
 }
 
 #[test]
-fn a_host_that_is_admitted_without_its_quarantined_release_gets_another_turn() {
+fn host_admitted_without_a_release_gets_another_turn() {
     let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     lab.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL });
     let rollout = lab.staged("b");
@@ -187,13 +187,13 @@ fn admitted_and_overtaken() -> Lab {
 }
 
 #[test]
-fn a_completion_withdraws_the_old_release_of_an_admitted_host() {
+fn completion_withdraws_admitted_hosts_old_release() {
     let lab = admitted_and_overtaken();
     assert_eq!(lab.here(1).change.as_ref().unwrap().to, None);
 }
 
 #[test]
-fn a_host_that_has_already_restarted_keeps_the_withdrawn_release_on_record() {
+fn restarted_host_keeps_the_withdrawn_release() {
     let mut lab = admitted_and_overtaken();
     lab.moves(1, &[PhaseKind::Starting]);
     assert_eq!(lab.here(1).change.as_ref().unwrap().to, Some(release("a")));

@@ -53,7 +53,7 @@ fn with_secret(mut held: Holdings, version: u64) -> Holdings {
 }
 
 #[test]
-fn keeps_the_release_the_rollback_target_and_the_policy() {
+fn keeps_release_rollback_target_and_policy() {
     let mut old = Lab::newest(2);
     old.completes("b");
     old.ask(Request::SetPolicy { policy: policy(2) });
@@ -66,7 +66,7 @@ fn keeps_the_release_the_rollback_target_and_the_policy() {
 }
 
 #[test]
-fn hosts_that_differ_stay_as_they_are_in_any_order() {
+fn mixed_hosts_stay_unchanged_in_any_join_order() {
     let old = half_rolled_out();
     for order in [[1, 2], [2, 1]] {
         let new = adopted(order.map(|host| (host, holdings(&old, host))));
@@ -77,7 +77,7 @@ fn hosts_that_differ_stay_as_they_are_in_any_order() {
 }
 
 #[test]
-fn hosts_that_differ_refuse_a_restart_and_roll_back_to_the_completed_release() {
+fn mixed_fleet_refuses_restart_but_rolls_back() {
     let old = half_rolled_out();
     let mut new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
     assert_refused(&new.ask(Request::Restart), "not now");
@@ -87,7 +87,7 @@ fn hosts_that_differ_refuse_a_restart_and_roll_back_to_the_completed_release() {
 }
 
 #[test]
-fn a_rollout_completes_if_the_last_host_finishes_its_change_alone() {
+fn rollout_completes_when_the_last_host_finishes() {
     let old = half_rolled_out();
     let mut new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
     new.report(2, Report::Runs { release: Some(release("b")) });
@@ -96,7 +96,7 @@ fn a_rollout_completes_if_the_last_host_finishes_its_change_alone() {
 }
 
 #[test]
-fn a_migration_is_unknown_until_a_host_proves_it() {
+fn migration_is_unknown_until_a_host_proves_it() {
     let mut old = Lab::newest(2);
     old.pushed("m1");
     let mut new = adopted([(1, holdings(&old, 1))]);
@@ -106,7 +106,7 @@ fn a_migration_is_unknown_until_a_host_proves_it() {
 }
 
 #[test]
-fn a_migration_that_a_restore_has_undone_is_not_proven() {
+fn migration_that_a_restore_has_undone_is_not_proven() {
     let old = Lab::newest(2);
     let stale = Holdings { running: Some(release("m1")), started: [id("m1")].into(), ..holdings(&old, 1) };
     let mut newer = stale.clone();
@@ -141,7 +141,7 @@ fn only_hosts_with_the_values_are_granted() {
 }
 
 #[test]
-fn a_host_with_only_older_values_needs_a_grant() {
+fn host_with_only_older_values_needs_a_grant() {
     let old = Lab::newest(2);
     let older = with_secret(holdings(&old, 1), 7);
     let mut newer = with_secret(holdings(&old, 2), 9);
@@ -152,14 +152,14 @@ fn a_host_with_only_older_values_needs_a_grant() {
 }
 
 #[test]
-fn the_canary_of_a_paused_rollout_does_not_complete_it() {
+fn canary_of_a_paused_rollout_does_not_complete_it() {
     let mut old = half_rolled_out();
     old.ask(Request::Pause);
     assert_eq!(adopted([(1, holdings(&old, 1))]).service().completed, [release("a")]);
 }
 
 #[test]
-fn a_rolled_back_release_is_no_rollback_target() {
+fn rolled_back_release_is_no_rollback_target() {
     let mut old = Lab::newest(1);
     old.completes("b");
     old.ask(Request::Rollback);
@@ -168,7 +168,7 @@ fn a_rolled_back_release_is_no_rollback_target() {
 }
 
 #[test]
-fn a_newer_backup_keeps_staged_secrets_and_drains() {
+fn newer_backup_keeps_staged_secrets_and_drains() {
     let mut backup = Lab::newest(1);
     let mut held = Holdings { is_parked: true, ..holdings(&backup, 1) };
     held.checkpoint.summary.staged_secrets =
@@ -180,7 +180,7 @@ fn a_newer_backup_keeps_staged_secrets_and_drains() {
 }
 
 #[test]
-fn a_half_applied_secret_is_staged() {
+fn half_applied_secret_is_staged() {
     let old = Lab::newest(2);
     let new = adopted([(1, with_secret(holdings(&old, 1), 7)), (2, with_secret(holdings(&old, 2), 9))]);
     assert!(new.service().mixed);
@@ -188,7 +188,7 @@ fn a_half_applied_secret_is_staged() {
 }
 
 #[test]
-fn a_cluster_with_a_history_adopts_nothing() {
+fn cluster_with_a_history_adopts_nothing() {
     let mut lab = Lab::newest(1);
     let api: ServiceName = "api".parse().unwrap();
     let claim = Enrolment {
@@ -220,7 +220,7 @@ fn keeps_the_git_revision() {
 }
 
 #[test]
-fn an_older_backup_gets_the_git_revision() {
+fn older_backup_gets_the_git_revision() {
     let mut backup = Lab::newest(1);
     let mut old = backup.clone();
     git_revs::push_from(&mut old, "a", "1a2b");
@@ -229,7 +229,7 @@ fn an_older_backup_gets_the_git_revision() {
 }
 
 #[test]
-fn an_older_backup_gets_the_owner_of_kept_data() {
+fn older_backup_gets_the_owner_of_kept_data() {
     let held = [(web(), holdings(&ownership::shop(), 1))].into();
     let mut replaced = adopted([]);
     replaced.apply(Act::Enrol(Enrolment { holdings: held, ..enrolment(1, "state-1") }));

@@ -21,7 +21,7 @@ fn apply(fleet: &mut Fleet, act: Act) -> Reply {
 }
 
 #[test]
-fn bans_need_their_level_and_outlast_a_snapshot_and_the_loss_of_all_keys() {
+fn bans_need_level_3_and_survive_key_loss() {
     let mut fleet = Fleet { level: 2, ..Fleet::default() };
     for act in every_act() {
         assert!(matches!(apply(&mut fleet, act), Reply::Refused(Refusal::NotNow(_))));
@@ -30,7 +30,7 @@ fn bans_need_their_level_and_outlast_a_snapshot_and_the_loss_of_all_keys() {
     for act in every_act().into_iter().flat_map(|act| [act.clone(), act]) {
         assert_eq!(apply(&mut fleet, act), Reply::Done);
     }
-    assert_eq!(fleet.events.len(), 4, "a repeated request is no event");
+    assert_eq!(fleet.events.len(), 4, "a repeated request adds no event");
     let mut fleet: Fleet = serde_json::from_str(&serde_json::to_string(&fleet).unwrap()).unwrap();
     fleet.forget_keys();
     let [person, _, key] = subjects();
@@ -38,7 +38,7 @@ fn bans_need_their_level_and_outlast_a_snapshot_and_the_loss_of_all_keys() {
 }
 
 #[test]
-fn the_list_of_bans_is_bounded() {
+fn list_of_bans_is_bounded() {
     let mut fleet = Fleet { level: LEVEL_3, ..Fleet::default() };
     let ban = |number: u32| Act::Ban { ban: Ban::Person(number.to_string()), by: by("") };
     let added = (0..1100).filter(|number| apply(&mut fleet, ban(*number)) == Reply::Done).count();
@@ -46,7 +46,7 @@ fn the_list_of_bans_is_bounded() {
 }
 
 #[test]
-fn the_verified_caller_comes_before_the_typed_name() {
+fn attribution_prefers_the_verified_caller() {
     for (caller, typed, shown) in [
         (Some(Caller::new("certificate", "bob")), "ann", "bob (as ann)"),
         (Some(Caller::new("oidc", "ci")), "ci", "ci"),

@@ -13,7 +13,7 @@ impl Lab {
 }
 
 #[test]
-fn of_two_roll_backs_from_one_status_only_the_first_is_done() {
+fn second_rollback_with_the_same_basis_is_refused() {
     let mut lab = Lab::newest(2);
     lab.completes("b");
     let basis = lab.basis();
@@ -25,7 +25,7 @@ fn of_two_roll_backs_from_one_status_only_the_first_is_done() {
 }
 
 #[test]
-fn progress_does_not_outdate_a_basis_and_the_end_of_the_rollout_does() {
+fn basis_is_valid_until_the_rollout_ends() {
     let mut lab = Lab::newest(2);
     lab.staged("b");
     let basis = lab.basis();

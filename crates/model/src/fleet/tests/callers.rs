@@ -18,13 +18,13 @@ fn recorded_caller(level: u32) -> (Option<Caller>, String) {
 }
 
 #[test]
-fn who_made_a_call_is_remembered_once_every_agent_knows_of_it() {
+fn caller_is_recorded_from_level_2() {
     assert_eq!(recorded_caller(1), (None, "paused, by ann: too fast".into()));
     assert_eq!(recorded_caller(2), (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into()));
 }
 
 #[test]
-fn an_agent_that_does_not_lead_speaks_for_itself_and_for_callers_that_it_names() {
+fn follower_proposes_only_for_itself_or_named_callers() {
     let mut lab = Lab::serving(2);
     let service = web();
     let pause = |by| Act::Ask { service: service.clone(), by, request: Request::Pause };
@@ -48,11 +48,11 @@ fn an_agent_that_does_not_lead_speaks_for_itself_and_for_callers_that_it_names()
     ];
     for level in [1, 2] {
         lab.apply(Act::RaiseLevel { level });
-        for (act, may) in &table {
+        for (act, expected) in &table {
             let command =
                 Command { proposer: "h1/run".into(), sequence: 1, at: WallTime(1), act: act.clone() };
             let is_allowed = lab.fleet.check_proposer(&command).is_ok();
-            assert_eq!(is_allowed, *may || level == 1, "{act:?} at level {level}");
+            assert_eq!(is_allowed, *expected || level == 1, "{act:?} at level {level}");
         }
     }
 }

@@ -12,11 +12,11 @@ fn rolling(hosts: u32, limit: u32) -> Lab {
     lab
 }
 
-fn by_name(fleet: &Fleet) -> Vec<String> {
+fn describe_hosts(fleet: &Fleet) -> Vec<String> {
     let name = web();
     let out = fleet.declaring(&name).map(|(host, here)| {
         format!(
-            "{host} {} sums={} change={}",
+            "{host} {} counts={} change={}",
             here.availability,
             here.counts_toward_capacity(),
             here.change.is_some()
@@ -26,17 +26,17 @@ fn by_name(fleet: &Fleet) -> Vec<String> {
 }
 
 #[test]
-fn whatever_is_out_counts_against_the_budget() {
+fn unavailable_hosts_count_against_the_budget() {
     type Prepare = fn(&mut Lab);
     let table: &[(&str, Prepare, Option<&str>)] = &[
         ("all serve", |_| (), None),
-        ("one is out", |lab| drop(lab.falls_out(2, Cause::Surroundings)), Some("budget")),
+        ("one is out", |lab| drop(lab.report_out(2, Cause::Surroundings)), Some("budget")),
         ("one is silent", |lab| drop(lab.silent(2)), Some("budget")),
         ("one is granted", |lab| lab.grant(2).unwrap(), Some("no free slot")),
         ("one is excluded while out", excluded, None),
         ("one was never in service", |lab| drop(lab.enrol(4)), None),
         ("one is gone", |lab| drop(lab.terminate(2)), None),
-        ("the host is out itself", |lab| drop(lab.falls_out(1, Cause::Surroundings)), None),
+        ("the host is out itself", |lab| drop(lab.report_out(1, Cause::Surroundings)), None),
         ("the host is silent itself", |lab| drop(lab.silent(1)), None),
         ("both are out", both_out, None),
         ("both are silent", both_silent, Some("budget")),
@@ -46,18 +46,18 @@ fn whatever_is_out_counts_against_the_budget() {
         prepare(&mut lab);
         let result = lab.grant(1);
         let actual = result.as_ref().err().map(Refusal::word);
-        assert_eq!(actual, *expected, "{what}: {:?}", by_name(&lab.fleet));
+        assert_eq!(actual, *expected, "{what}: {:?}", describe_hosts(&lab.fleet));
     }
 }
 
 fn excluded(lab: &mut Lab) {
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
     lab.ask(Request::Exclude { host: h(2) });
 }
 
 fn both_out(lab: &mut Lab) {
-    lab.falls_out(1, Cause::Surroundings);
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
 }
 
 fn both_silent(lab: &mut Lab) {
@@ -66,31 +66,31 @@ fn both_silent(lab: &mut Lab) {
 }
 
 #[test]
-fn a_sick_host_takes_a_slot_but_no_budget() {
+fn unhealthy_host_takes_a_slot_but_no_budget() {
     let mut lab = rolling(3, 1);
-    lab.falls_out(1, Cause::Surroundings);
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
     assert_eq!(lab.grant(1), Ok(()));
-    assert_no(&lab.grant(2), "no free slot");
-    assert_no(&lab.grant(3), "no free slot");
+    assert_step_refused(&lab.grant(2), "no free slot");
+    assert_step_refused(&lab.grant(3), "no free slot");
     lab.changes(1);
-    assert_no(&lab.grant(3), "budget");
+    assert_step_refused(&lab.grant(3), "budget");
     assert_eq!(lab.grant(2), Ok(()));
 }
 
 #[test]
-fn there_are_as_many_slots_as_hosts_may_be_out() {
+fn slot_count_equals_max_unavailable() {
     let mut lab = rolling(4, 2);
     assert_eq!(lab.grant(1), Ok(()));
     assert_eq!(lab.grant(2), Ok(()));
-    assert_no(&lab.grant(3), "no free slot");
+    assert_step_refused(&lab.grant(3), "no free slot");
     lab.changes(1);
     assert_eq!(lab.grant(3), Ok(()));
-    assert_no(&lab.grant(4), "no free slot");
+    assert_step_refused(&lab.grant(4), "no free slot");
 }
 
 #[test]
-fn a_host_that_was_never_in_service_needs_no_slot() {
+fn host_that_was_never_in_service_needs_no_slot() {
     let mut lab = Lab::bare(3);
     lab.staged("a");
     lab.wave(&[1, 2, 3]);
@@ -103,7 +103,7 @@ fn a_host_that_was_never_in_service_needs_no_slot() {
 }
 
 #[test]
-fn a_host_that_its_cloud_takes_away_leaves_although_all_slots_are_taken() {
+fn terminating_host_drains_without_a_free_slot() {
     let mut lab = rolling(3, 1);
     lab.grant(1).unwrap();
     lab.begins(1);
@@ -112,29 +112,29 @@ fn a_host_that_its_cloud_takes_away_leaves_although_all_slots_are_taken() {
         assert_eq!(lab.apply(Act::Ask { service, by, request }), Reply::Done);
     }
     assert_eq!(lab.step(Step::Park { host: h(2) }), Ok(()));
-    assert_eq!(requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "once is enough");
+    assert_eq!(requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "the requests are not repeated");
 }
 
 #[test]
-fn an_included_host_counts_again() {
+fn included_host_counts_again() {
     let mut lab = rolling(3, 1);
     excluded(&mut lab);
     lab.ask(Request::Include { host: h(2) });
-    assert_no(&lab.grant(1), "budget");
+    assert_step_refused(&lab.grant(1), "budget");
 }
 
 #[test]
-fn a_slot_that_was_broken_does_not_bring_its_host_back() {
+fn host_with_a_broken_slot_still_counts_as_out() {
     let mut lab = rolling(3, 1);
     lab.grant(1).unwrap();
     lab.begins(1);
     assert_eq!(lab.ask(Request::BreakSlot { host: h(1) }), Reply::Done);
-    assert_no(&lab.grant(2), "budget");
+    assert_step_refused(&lab.grant(2), "budget");
     assert_eq!(lab.grant(1), Ok(()), "it is out, and may be repaired");
 }
 
 #[test]
-fn a_roll_back_has_its_own_slots_but_the_same_budget() {
+fn rollback_has_own_slots_but_shares_the_budget() {
     let parallel_policy = Policy { rollback_parallel: 3.try_into().unwrap(), ..policy(2) };
     let mut lab = Lab::serving_with(4, parallel_policy);
     lab.staged("b");
@@ -143,13 +143,13 @@ fn a_roll_back_has_its_own_slots_but_the_same_budget() {
         lab.grant(host).unwrap();
         lab.changes(host);
     }
-    lab.falls_out(1, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
     lab.ask(Request::Abort { leave: false });
     lab.wave(&[1, 2, 3]);
     assert_eq!(lab.grant(1), Ok(()), "out already");
     assert_eq!(lab.grant(2), Ok(()));
-    assert_no(&lab.grant(3), "budget");
-    lab.falls_out(3, Cause::Surroundings);
+    assert_step_refused(&lab.grant(3), "budget");
+    lab.report_out(3, Cause::Surroundings);
     assert_eq!(lab.here(2).change, None, "h2 has not begun, and one more is out now");
     assert_eq!(lab.grant(3), Ok(()), "the third slot");
 }

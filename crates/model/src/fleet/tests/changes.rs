@@ -15,7 +15,7 @@ fn granted() -> Lab {
 }
 
 #[test]
-fn phases_follow_each_other_and_nothing_else() {
+fn only_valid_phase_transitions_are_accepted() {
     let way = [Draining, Stopping, Starting, Probing, Joining, Soaking];
     for (at, from) in way.into_iter().enumerate() {
         for to in PhaseKind::ALL {
@@ -34,7 +34,7 @@ fn phases_follow_each_other_and_nothing_else() {
 }
 
 #[test]
-fn a_change_begins_only_with_its_own_grant_and_only_once() {
+fn change_starts_once_and_only_with_its_grant() {
     let mut lab = granted();
     let fence = lab.fence(1);
     let moved = |fence, from, to| Report::Moved { fence, from, to, reason: None };
@@ -49,7 +49,7 @@ fn a_change_begins_only_with_its_own_grant_and_only_once() {
 }
 
 #[test]
-fn a_change_ends_once_and_frees_the_slot() {
+fn change_ends_once_and_frees_the_slot() {
     let mut lab = granted();
     let rollout = lab.active();
     let fence = lab.fence(1);
@@ -65,7 +65,7 @@ fn a_change_ends_once_and_frees_the_slot() {
 }
 
 #[test]
-fn a_fault_of_the_surroundings_gives_the_host_its_turn_again() {
+fn infrastructure_failure_gives_the_host_another_turn() {
     let mut lab = granted();
     let rollout = lab.active();
     let fence = lab.fence(1);
@@ -84,7 +84,7 @@ fn a_fault_of_the_surroundings_gives_the_host_its_turn_again() {
 }
 
 #[test]
-fn a_host_that_gave_up_before_it_stopped_anything_serves_what_it_had() {
+fn abandoned_drain_keeps_the_host_in_service() {
     let mut lab = granted();
     let rollout = lab.active();
     let fence = lab.fence(1);
@@ -96,16 +96,16 @@ fn a_host_that_gave_up_before_it_stopped_anything_serves_what_it_had() {
 }
 
 #[test]
-fn a_host_that_declines_its_grant_is_as_it_was() {
+fn declined_grant_keeps_the_availability() {
     let mut lab = granted();
-    lab.falls_out(1, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
     let fence = lab.fence(1);
     assert_eq!(lab.report(1, Report::Abandoned { fence, reason: "not staged".into() }), Reply::Done);
-    assert_eq!(lab.here(1).availability, Availability::Out, "it does not serve because it declined");
+    assert_eq!(lab.here(1).availability, Availability::Out, "declining does not restore service");
 }
 
 #[test]
-fn the_same_failure_counts_once_however_often_it_is_reported() {
+fn repeated_failure_report_counts_once() {
     let mut lab = Lab::serving_with(3, Policy { failure_tolerance: 1, ..policy(1) });
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -120,7 +120,7 @@ fn the_same_failure_counts_once_however_often_it_is_reported() {
 }
 
 #[test]
-fn nothing_fails_before_it_has_begun() {
+fn failure_of_an_unstarted_change_is_refused() {
     let mut lab = granted();
     let fence = lab.fence(1);
     assert_refused(&lab.report(1, Report::Failed { fence, failure: failure(Cause::Release) }), "outdated");
@@ -128,7 +128,7 @@ fn nothing_fails_before_it_has_begun() {
 }
 
 #[test]
-fn a_stuck_host_is_out_and_keeps_its_slot_until_it_is_healthy_again() {
+fn stuck_host_keeps_its_slot_until_it_recovers() {
     let mut lab = granted();
     let rollout = lab.active();
     lab.begins(1);
@@ -142,7 +142,7 @@ fn a_stuck_host_is_out_and_keeps_its_slot_until_it_is_healthy_again() {
 }
 
 #[test]
-fn a_host_that_goes_back_for_its_surroundings_and_is_stuck_holds_the_rollout_and_condemns_nothing() {
+fn stuck_after_infrastructure_failure_holds_rollout() {
     // The previous release may fail too, which must not count against the new one.
     for back in [Cause::Surroundings, Cause::Release] {
         let mut lab = granted();
@@ -154,14 +154,14 @@ fn a_host_that_goes_back_for_its_surroundings_and_is_stuck_holds_the_rollout_and
         assert_eq!(lab.part(rollout, 1), PartState::Changing);
         assert!(lab.service().quarantine.is_empty());
         assert!(lab.rollout(rollout).failures.is_empty());
-        assert_no(&lab.step(Step::EndWave { rollout }), "outdated");
+        assert_step_refused(&lab.step(Step::EndWave { rollout }), "outdated");
     }
 }
 
 #[test]
-fn maintenance_takes_a_slot_until_the_host_is_admitted() {
+fn maintenance_takes_slot_until_host_is_admitted() {
     let mut lab = Lab::serving(2);
-    assert_no(&lab.step(Step::Park { host: h(1) }), "not now");
+    assert_step_refused(&lab.step(Step::Park { host: h(1) }), "not now");
     lab.ask(Request::Drain { host: h(1) });
     assert_eq!(lab.step(Step::Park { host: h(1) }), Ok(()));
     let fence = lab.fence(1);
@@ -171,7 +171,7 @@ fn maintenance_takes_a_slot_until_the_host_is_admitted() {
     let change = lab.here(1).change.clone().unwrap();
     assert_eq!((change.phase, change.purpose), (Parked, Purpose::Park));
     lab.ask(Request::Drain { host: h(2) });
-    assert_no(&lab.step(Step::Park { host: h(2) }), "no free slot");
+    assert_step_refused(&lab.step(Step::Park { host: h(2) }), "no free slot");
     assert_eq!(lab.ask(Request::Admit { host: h(1) }), Reply::Done);
     assert!(!lab.fleet.assignment(&h(1)).services[&web()].change.as_ref().unwrap().park);
     lab.moves(1, &[Starting, Probing, Joining, Soaking]);
@@ -181,7 +181,7 @@ fn maintenance_takes_a_slot_until_the_host_is_admitted() {
 }
 
 #[test]
-fn who_ends_with_nothing_after_another_release_has_completed_counts_as_out() {
+fn emptied_host_counts_once_a_release_has_completed() {
     let mut lab = Lab::bare(2);
     lab.staged("a");
     lab.wave(&[1]);
@@ -200,7 +200,7 @@ fn who_ends_with_nothing_after_another_release_has_completed_counts_as_out() {
 }
 
 #[test]
-fn an_excluded_host_can_be_drained_too() {
+fn excluded_host_can_be_drained_too() {
     let mut lab = Lab::serving(2);
     lab.ask(Request::Exclude { host: h(1) });
     lab.ask(Request::Drain { host: h(1) });
@@ -208,7 +208,7 @@ fn an_excluded_host_can_be_drained_too() {
 }
 
 #[test]
-fn what_a_host_finds_itself_running_is_believed_outside_of_changes() {
+fn runs_report_is_accepted_only_between_changes() {
     let mut lab = granted();
     let runs = Report::Runs { release: Some(release("z")) };
     assert_refused(&lab.report(1, runs.clone()), "outdated");
@@ -216,5 +216,5 @@ fn what_a_host_finds_itself_running_is_believed_outside_of_changes() {
     let rollout = lab.active();
     assert_eq!(lab.report(1, runs), Reply::Done);
     assert_eq!(lab.here(1).current_id(), Some(&id("z")));
-    assert_eq!(lab.part(rollout, 1), PartState::Pending, "it has its part still to do");
+    assert_eq!(lab.part(rollout, 1), PartState::Pending, "h1 must change again");
 }

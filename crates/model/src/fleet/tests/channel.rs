@@ -7,7 +7,7 @@ const CHANNEL: &str = "s3://releases/web";
 
 impl Lab {
     fn mark(&self) -> Option<String> {
-        self.service().channels.get(CHANNEL).map(|heard| heard.mark.clone())
+        self.service().channels.get(CHANNEL).map(|channel| channel.mark.clone())
     }
 
     fn follow(&mut self, mark: &str, found: Found) -> Reply {
@@ -39,7 +39,7 @@ fn unfit() -> Found {
 }
 
 #[test]
-fn what_is_new_is_pushed_with_where_it_comes_from_and_the_same_again_is_nothing() {
+fn new_pointer_is_pushed_once_with_provenance() {
     let mut lab = Lab::serving(2);
     let reply = lab.point_to("b");
     let rollout = lab.active();
@@ -51,21 +51,21 @@ fn what_is_new_is_pushed_with_where_it_comes_from_and_the_same_again_is_nothing(
 }
 
 #[test]
-fn what_was_asked_for_since_is_not_fought() {
+fn unchanged_pointer_does_not_override_operators() {
     let mut lab = Lab::serving(2);
     lab.point_to_and_stage("b");
     lab.finishes();
     lab.completes("c");
     assert_eq!(lab.point_to("b"), Reply::Done, "an operator has pushed something else");
     assert!(matches!(lab.ask(Request::Rollback), Reply::Accepted(_)));
-    assert_eq!(lab.point_to("b"), Reply::Done, "an operator takes it back");
+    assert_eq!(lab.point_to("b"), Reply::Done, "an operator is rolling back");
     let count = lab.service().rollouts.len();
-    assert!(matches!(lab.point_to("d"), Reply::Accepted(_)), "another word is a push");
+    assert!(matches!(lab.point_to("d"), Reply::Accepted(_)), "a new pointer is pushed");
     assert_eq!(lab.service().rollouts.len(), count + 1);
 }
 
 #[test]
-fn what_is_there_already_is_joined() {
+fn pointer_to_a_pushed_release_joins_its_rollout() {
     let mut lab = Lab::serving(2);
     assert!(matches!(lab.point_to("a"), Reply::Joined(_)));
     let Reply::Accepted(pushed) = lab.push("b") else { panic!("not pushed") };
@@ -73,7 +73,7 @@ fn what_is_there_already_is_joined() {
 }
 
 #[test]
-fn a_leader_that_read_before_another_one_did_is_refused() {
+fn stale_reading_is_refused() {
     let mut lab = Lab::serving(2);
     let reading = |before: Option<&str>, name: &str| {
         let found = Found::Release { release: release(name), provenance: Provenance::default() };
@@ -90,7 +90,7 @@ fn a_leader_that_read_before_another_one_did_is_refused() {
 }
 
 #[test]
-fn a_quarantined_release_is_told_once_and_never_pushed() {
+fn quarantined_release_is_refused_with_one_event() {
     let mut lab = Lab::serving(2);
     lab.point_to_and_stage("b");
     lab.wave(&[1]);
@@ -113,11 +113,11 @@ fn a_quarantined_release_is_told_once_and_never_pushed() {
     }
     assert!(lab.service().channels[CHANNEL].refused.as_ref().unwrap().contains("quarantined"));
     lab.ask(Request::ReleaseQuarantine { release: id("b") });
-    assert_eq!(lab.follow("b, of another run", again), Reply::Done, "it is pushed by whoever released it");
+    assert_eq!(lab.follow("b, of another run", again), Reply::Done, "lifting a quarantine does not push");
 }
 
 #[test]
-fn what_is_unfit_is_told_once_and_pushed_when_it_becomes_fit() {
+fn unfit_release_is_pushed_once_it_becomes_fit() {
     let mut lab = Lab::serving(2);
     for _ in 0..2 {
         assert_eq!((lab.follow("b", unfit()), lab.refusals()), (Reply::Done, 1));
@@ -128,17 +128,17 @@ fn what_is_unfit_is_told_once_and_pushed_when_it_becomes_fit() {
 }
 
 #[test]
-fn what_becomes_fit_after_something_else_was_asked_for_is_not_pushed() {
+fn unfit_release_is_dropped_after_a_newer_push() {
     let mut lab = Lab::serving(2);
     lab.follow("b", unfit());
     lab.completes("c");
-    assert_eq!((lab.point_to("b"), lab.refusals()), (Reply::Done, 2), "and that is told");
+    assert_eq!((lab.point_to("b"), lab.refusals()), (Reply::Done, 2), "the refusal is recorded");
     assert_eq!(lab.service().last_completed(), Some(&release("c")));
     assert!(!lab.service().channels[CHANNEL].open);
 }
 
 #[test]
-fn what_becomes_fit_after_a_roll_back_that_nobody_asked_for_is_pushed() {
+fn unfit_release_survives_an_automatic_rollback() {
     let mut lab = Lab::serving(2);
     lab.point_to_and_stage("b");
     lab.wave(&[1]);
@@ -149,11 +149,11 @@ fn what_becomes_fit_after_a_roll_back_that_nobody_asked_for_is_pushed() {
     lab.reverts(1);
     let rollback = lab.active();
     lab.step(Step::Complete { rollout: rollback }).unwrap();
-    assert!(matches!(lab.point_to("c"), Reply::Accepted(_)), "CI has mended what failed");
+    assert!(matches!(lab.point_to("c"), Reply::Accepted(_)), "the fix from CI is pushed");
 }
 
 #[test]
-fn few_channels_are_remembered() {
+fn channel_records_are_bounded() {
     let mut lab = Lab::serving(2);
     for number in 0..10 {
         let channel = format!("file:/{number}");
@@ -164,7 +164,7 @@ fn few_channels_are_remembered() {
 }
 
 #[test]
-fn an_unchanged_pointer_is_not_pushed_again_after_error_pages() {
+fn unchanged_pointer_is_not_pushed_again_after_error_pages() {
     let mut lab = Lab::newest(1);
     lab.point_to_and_stage("b");
     lab.ask(Request::Abort { leave: false });

@@ -12,7 +12,7 @@ fn texts(lab: &Lab, from: Revision) -> Vec<String> {
 }
 
 #[test]
-fn everything_that_happens_is_told_in_order() {
+fn events_are_recorded_in_order() {
     let mut lab = Lab::serving(1);
     let from = lab.fleet.revision;
     let rollout = lab.staged("b");
@@ -55,7 +55,7 @@ fn events_of_one_entry_are_numbered() {
 }
 
 #[test]
-fn a_refusal_tells_nothing() {
+fn refusal_records_no_event() {
     let mut lab = Lab::serving(1);
     let count = lab.fleet.events.len();
     assert_refused(&lab.ask(Request::Resume), "no rollout");
@@ -63,7 +63,7 @@ fn a_refusal_tells_nothing() {
 }
 
 #[test]
-fn the_oldest_events_are_forgotten_and_the_gap_is_known() {
+fn oldest_events_are_evicted_and_the_gap_recorded() {
     let mut lab = Lab::bare(1);
     assert_eq!(lab.fleet.forgotten, Revision(0));
     for _ in 0..EVENTS_KEPT + 10 {
@@ -75,7 +75,7 @@ fn the_oldest_events_are_forgotten_and_the_gap_is_known() {
 }
 
 #[test]
-fn ended_rollouts_and_completed_releases_are_kept_up_to_a_limit() {
+fn rollout_and_release_history_is_bounded() {
     let mut lab = Lab::serving(1);
     for n in 0..60 {
         lab.completes(&format!("r{n}"));
@@ -86,11 +86,12 @@ fn ended_rollouts_and_completed_releases_are_kept_up_to_a_limit() {
 }
 
 #[test]
-fn what_a_process_wrote_at_its_end_is_found_again_in_the_events() {
+fn events_include_the_output_tail() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::Unknown { reason: "nobody saw".into() });
-    assert_eq!(lab.fleet.events.iter().map(|event| event.kind.tail()).filter(|it| *it == "log").count(), 1);
+    let tails = lab.fleet.events.iter().map(|event| event.kind.tail());
+    assert_eq!(tails.filter(|tail| *tail == "log").count(), 1);
     let availability = Availability::Out;
     let cause = Cause::Surroundings;
     let reason = "exit code 1".to_owned();
@@ -99,7 +100,7 @@ fn what_a_process_wrote_at_its_end_is_found_again_in_the_events() {
 }
 
 #[test]
-fn texts_leave_out_stored_details_that_would_mislead() {
+fn event_texts_omit_misleading_details() {
     use crate::fleet::{Availability, EventKind, Operator};
 
     let reason = "it is healthy and in service".into();

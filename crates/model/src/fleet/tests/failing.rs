@@ -24,7 +24,7 @@ fn failing(policy: Policy) -> (Lab, RolloutId) {
 }
 
 #[test]
-fn a_failure_rolls_the_fleet_back() {
+fn failure_rolls_the_fleet_back() {
     let (mut lab, rollout) = failing(policy(3));
     lab.grant(3).unwrap();
     lab.grant(4).unwrap();
@@ -32,15 +32,15 @@ fn a_failure_rolls_the_fleet_back() {
     lab.fails(2);
     let by = rolling_back(&lab, rollout);
     assert_eq!(lab.active(), by);
-    assert_eq!(lab.here(4).change, None, "what has not begun does not begin");
-    assert!(lab.here(3).change.as_ref().unwrap().revert, "what has begun turns back");
-    assert!(!lab.here(2).change.as_ref().unwrap().revert, "what goes back needs no telling");
+    assert_eq!(lab.here(4).change, None, "an unstarted grant is revoked");
+    assert!(lab.here(3).change.as_ref().unwrap().revert, "a started change is reverted");
+    assert!(!lab.here(2).change.as_ref().unwrap().revert, "h2 is already reverting");
     let parts: Vec<_> = (1..=4).map(|host| lab.part(by, host)).collect();
     assert_eq!(parts, [PartState::Pending, PartState::Pending, PartState::Pending, PartState::Changed]);
     lab.reverts(2);
     lab.moves(3, &[PhaseKind::Reverting]);
     lab.reverts(3);
-    assert_no(&lab.step(Step::Complete { rollout: by }), "host not free");
+    assert_step_refused(&lab.step(Step::Complete { rollout: by }), "host not free");
     lab.wave(&[1]);
     lab.grant(1).unwrap();
     lab.changes(1);
@@ -51,7 +51,7 @@ fn a_failure_rolls_the_fleet_back() {
 }
 
 #[test]
-fn a_host_that_finished_before_it_was_told_to_turn_back_is_taken_back() {
+fn host_that_finishes_late_is_rolled_back() {
     let (mut lab, rollout) = failing(policy(2));
     lab.grant(3).unwrap();
     lab.begins(3);
@@ -62,34 +62,34 @@ fn a_host_that_finished_before_it_was_told_to_turn_back_is_taken_back() {
 }
 
 #[test]
-fn a_changed_host_that_leaves_service_is_a_failure_of_the_release() {
+fn outage_after_a_change_fails_only_a_faulty_release() {
     for (cause, fails) in [(Cause::Release, true), (Cause::Surroundings, false)] {
         let (mut lab, rollout) = failing(policy(1));
-        lab.falls_out(1, cause);
+        lab.report_out(1, cause);
         let rolls_back = matches!(lab.rollout(rollout).phase, RolloutPhase::RollingBack { .. });
         assert_eq!(rolls_back, fails, "{cause:?}");
     }
 }
 
 #[test]
-fn a_changed_host_that_is_out_already_may_be_found_to_be_out_by_its_release_once() {
+fn outage_reattributed_to_the_release_counts_once() {
     let (mut lab, rollout) = failing(Policy { failure_tolerance: 1, ..policy(1) });
-    lab.falls_out(1, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
     assert_eq!(lab.part(rollout, 1), PartState::Changed);
     for _ in 0..3 {
-        lab.falls_out(1, Cause::Release);
+        lab.report_out(1, Cause::Release);
         assert_eq!(lab.part(rollout, 1), PartState::Failed);
         assert_eq!(lab.rollout(rollout).failures.len(), 1);
         assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling, "one is tolerated");
     }
     let (mut lab, rollout) = failing(policy(1));
-    lab.falls_out(1, Cause::Surroundings);
-    lab.falls_out(1, Cause::Release);
+    lab.report_out(1, Cause::Surroundings);
+    lab.report_out(1, Cause::Release);
     rolling_back(&lab, rollout);
 }
 
 #[test]
-fn as_many_hosts_may_fail_as_the_policy_tolerates() {
+fn failures_within_tolerance_do_not_roll_back() {
     let (mut lab, rollout) = failing(Policy { failure_tolerance: 1, ..policy(1) });
     lab.fails(2);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
@@ -105,7 +105,7 @@ fn as_many_hosts_may_fail_as_the_policy_tolerates() {
 }
 
 #[test]
-fn a_rollout_completes_without_the_hosts_that_it_tolerates() {
+fn rollout_completes_despite_tolerated_failures() {
     let (mut lab, rollout) = failing(Policy { failure_tolerance: 1, ..policy(1) });
     lab.fails(2);
     lab.reverts(2);
@@ -114,7 +114,7 @@ fn a_rollout_completes_without_the_hosts_that_it_tolerates() {
 }
 
 #[test]
-fn no_tolerance_makes_a_rollout_complete_that_changed_nobody() {
+fn failure_on_all_hosts_ignores_the_tolerance() {
     let mut lab = Lab::serving_with(1, Policy { failure_tolerance: 5, ..policy(1) });
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -126,7 +126,7 @@ fn no_tolerance_makes_a_rollout_complete_that_changed_nobody() {
 }
 
 #[test]
-fn a_rollout_whose_last_hosts_go_away_after_a_failure_can_be_given_up() {
+fn rollout_with_only_failed_hosts_can_be_given_up() {
     let mut lab = Lab::serving_with(3, Policy { failure_tolerance: 1, ..policy(1) });
     let rollout = lab.staged("b");
     lab.wave(&[1, 2, 3]);
@@ -134,16 +134,16 @@ fn a_rollout_whose_last_hosts_go_away_after_a_failure_can_be_given_up() {
     lab.begins(1);
     lab.fails(1);
     lab.reverts(1);
-    assert_no(&lab.step(Step::GiveUp { rollout }), "not now");
+    assert_step_refused(&lab.step(Step::GiveUp { rollout }), "not now");
     lab.terminate(2);
     lab.terminate(3);
-    assert_no(&lab.step(Step::Complete { rollout }), "not now");
+    assert_step_refused(&lab.step(Step::Complete { rollout }), "not now");
     assert_eq!(lab.step(Step::GiveUp { rollout }), Ok(()));
     rolling_back(&lab, rollout);
 }
 
 #[test]
-fn a_release_that_nobody_runs_does_not_complete() {
+fn rollout_without_hosts_does_not_complete() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1, 2]);
@@ -151,14 +151,14 @@ fn a_release_that_nobody_runs_does_not_complete() {
     lab.begins(1);
     lab.terminate(1);
     lab.terminate(2);
-    assert_no(&lab.step(Step::Complete { rollout }), "not now");
-    assert_no(&lab.step(Step::GiveUp { rollout }), "not now");
+    assert_step_refused(&lab.step(Step::Complete { rollout }), "not now");
+    assert_step_refused(&lab.step(Step::GiveUp { rollout }), "not now");
     lab.enrol(3);
     assert_eq!(lab.step(Step::Adopt { rollout, host: h(3) }), Ok(()), "the push is not lost");
 }
 
 #[test]
-fn with_on_failure_pause_the_fleet_stays_mixed_until_an_operator_decides() {
+fn on_failure_pause_waits_for_an_operator() {
     let pause = Policy { on_failure: OnFailure::Pause, ..policy(2) };
     let (mut lab, rollout) = failing(pause.clone());
     lab.grant(3).unwrap();
@@ -184,7 +184,7 @@ fn with_on_failure_pause_the_fleet_stays_mixed_until_an_operator_decides() {
 }
 
 #[test]
-fn a_first_rollout_that_fails_leaves_nothing_running() {
+fn first_rollout_that_fails_leaves_nothing_running() {
     let mut lab = Lab::bare(2);
     let rollout = lab.staged("a");
     lab.wave(&[1]);
@@ -210,17 +210,17 @@ fn a_first_rollout_that_fails_leaves_nothing_running() {
 }
 
 #[test]
-fn a_host_that_cannot_go_back_makes_the_roll_back_fail() {
+fn stuck_host_fails_the_rollback() {
     let (mut lab, rollout) = failing(policy(2));
     lab.fails(2);
     let by = rolling_back(&lab, rollout);
-    assert_no(&lab.step(Step::GiveUp { rollout: by }), "not now");
+    assert_step_refused(&lab.step(Step::GiveUp { rollout: by }), "not now");
     lab.stuck(2, Cause::Release);
     lab.wave(&[1]);
     lab.grant(1).unwrap();
-    assert_no(&lab.step(Step::GiveUp { rollout: by }), "not now");
+    assert_step_refused(&lab.step(Step::GiveUp { rollout: by }), "not now");
     lab.changes(1);
-    assert_no(&lab.step(Step::Complete { rollout: by }), "not now");
+    assert_step_refused(&lab.step(Step::Complete { rollout: by }), "not now");
     assert_eq!(lab.step(Step::GiveUp { rollout: by }), Ok(()));
     assert_eq!(lab.outcome(rollout), Some(&Outcome::RollbackFailed));
     assert_eq!(Outcome::RollbackFailed.exit_code(), 2);
@@ -230,7 +230,7 @@ fn a_host_that_cannot_go_back_makes_the_roll_back_fail() {
 }
 
 #[test]
-fn a_host_that_was_stuck_before_the_roll_back_began_counts_in_it() {
+fn previously_stuck_host_fails_its_rollback_part() {
     let (mut lab, rollout) = failing(Policy { failure_tolerance: 1, ..policy(2) });
     lab.fails(2);
     lab.stuck(2, Cause::Release);
@@ -241,7 +241,7 @@ fn a_host_that_was_stuck_before_the_roll_back_began_counts_in_it() {
 }
 
 #[test]
-fn a_host_that_may_not_go_back_and_fails_is_a_failure_too() {
+fn stuck_host_without_fallback_triggers_rollback() {
     // `h1` is left on a quarantined release, so it cannot revert when the next one fails.
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
@@ -254,18 +254,18 @@ fn a_host_that_may_not_go_back_and_fails_is_a_failure_too() {
 }
 
 #[test]
-fn a_roll_back_owes_nothing_to_hosts_that_its_cause_did_not_disturb() {
+fn rollback_skips_unaffected_hosts() {
     let (mut lab, rollout) = failing(policy(2));
-    lab.falls_out(4, Cause::Surroundings);
+    lab.report_out(4, Cause::Surroundings);
     lab.enrol(5);
     lab.fails(2);
     let by = rolling_back(&lab, rollout);
     let hosts: Vec<_> = lab.rollout(by).parts.keys().cloned().collect();
-    assert_eq!(hosts, [h(1), h(2), h(3)], "h4 is sick as before, h5 is new");
+    assert_eq!(hosts, [h(1), h(2), h(3)], "h4 was already unhealthy, h5 is new");
 }
 
 #[test]
-fn a_roll_back_does_without_a_stuck_host_that_is_gone() {
+fn rollback_completes_after_the_stuck_host_departs() {
     let (mut lab, rollout) = failing(policy(2));
     lab.fails(2);
     let by = rolling_back(&lab, rollout);
@@ -279,7 +279,7 @@ fn a_roll_back_does_without_a_stuck_host_that_is_gone() {
 }
 
 #[test]
-fn a_broken_slot_lets_a_roll_back_try_again() {
+fn breaking_a_slot_retries_the_rollback() {
     let (mut lab, rollout) = failing(policy(2));
     lab.fails(2);
     let by = rolling_back(&lab, rollout);
@@ -291,7 +291,7 @@ fn a_broken_slot_lets_a_roll_back_try_again() {
 }
 
 #[test]
-fn who_turns_out_to_serve_what_is_taken_back_goes_back_too() {
+fn host_reporting_the_failed_release_joins_rollback() {
     // The slot of `h2` is broken mid-change. The fleet still records the old release, but the host finishes the change.
     let (mut lab, rollout) = failing(policy(2));
     lab.ask(Request::BreakSlot { host: h(2) });
@@ -299,14 +299,14 @@ fn who_turns_out_to_serve_what_is_taken_back_goes_back_too() {
     lab.begins(3);
     lab.fails(3);
     let by = rolling_back(&lab, rollout);
-    assert!(!lab.rollout(by).parts.contains_key(&h(2)), "it is where it was, as far as is known");
+    assert!(!lab.rollout(by).parts.contains_key(&h(2)), "h2 is recorded on the old release");
     lab.report(2, Report::Runs { release: Some(release("b")) });
     assert_eq!(lab.part(by, 2), PartState::Pending);
-    assert_no(&lab.step(Step::Complete { rollout: by }), "host not free");
+    assert_step_refused(&lab.step(Step::Complete { rollout: by }), "host not free");
 }
 
 #[test]
-fn hosts_that_are_to_run_nothing_spend_no_budget() {
+fn rollback_to_no_release_spends_no_budget() {
     let mut lab = Lab::bare(4);
     let rollout = lab.staged("a");
     lab.wave(&[1, 2, 3, 4]);
@@ -324,7 +324,7 @@ fn hosts_that_are_to_run_nothing_spend_no_budget() {
 }
 
 #[test]
-fn who_names_no_rollout_means_the_one_that_is_taken_back() {
+fn default_rollout_is_the_one_being_rolled_back() {
     let mut lab = Lab::serving(2);
     assert_eq!(
         lab.service().default_rollout(),
@@ -336,7 +336,7 @@ fn who_names_no_rollout_means_the_one_that_is_taken_back() {
     lab.grant(1).unwrap();
     lab.changes(1);
     lab.ask(Request::Abort { leave: false });
-    assert_ne!(lab.active(), aborted, "its roll back is under way");
+    assert_ne!(lab.active(), aborted, "the rollback is active");
     assert_eq!(lab.service().default_rollout(), Some(aborted));
     lab.finishes();
     assert_eq!(lab.service().active, None);
@@ -348,7 +348,7 @@ fn who_names_no_rollout_means_the_one_that_is_taken_back() {
 }
 
 #[test]
-fn a_host_that_fails_while_it_is_taken_back_does_not_end_the_roll_back() {
+fn host_failure_does_not_end_a_rollback() {
     let (mut lab, rollout) = failing(policy(2));
     lab.fails(2);
     lab.reverts(2);
@@ -362,7 +362,7 @@ fn a_host_that_fails_while_it_is_taken_back_does_not_end_the_roll_back() {
 }
 
 #[test]
-fn a_halted_rollout_stays_halted_for_the_first_host_that_failed() {
+fn halt_keeps_naming_the_first_failed_host() {
     let (mut lab, rollout) = failing(Policy { on_failure: OnFailure::Pause, ..policy(2) });
     lab.grant(3).unwrap();
     lab.begins(3);
@@ -375,7 +375,7 @@ fn a_halted_rollout_stays_halted_for_the_first_host_that_failed() {
 }
 
 #[test]
-fn what_failed_on_a_host_is_not_tried_again_when_its_slot_is_broken() {
+fn breaking_a_slot_does_not_retry_a_failed_host() {
     let (mut lab, rollout) = failing(Policy { failure_tolerance: 1, ..policy(1) });
     lab.fails(2);
     assert_eq!(lab.ask(Request::BreakSlot { host: h(2) }), Reply::Done);

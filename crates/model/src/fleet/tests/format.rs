@@ -38,7 +38,7 @@ pub(super) fn rich() -> Lab {
 }
 
 #[test]
-fn a_snapshot_is_read_back_as_it_was_and_goes_on_the_same() {
+fn snapshot_round_trips_and_behaves_the_same() {
     let mut lab = rich();
     let text = serde_json::to_string(&lab.fleet).unwrap();
     let read: Fleet = serde_json::from_str(&text).unwrap();
@@ -52,7 +52,7 @@ fn a_snapshot_is_read_back_as_it_was_and_goes_on_the_same() {
 }
 
 #[test]
-fn commands_are_read_as_they_were_written() {
+fn golden_commands_round_trip() {
     for (number, line) in GOLDEN.lines().enumerate() {
         let command: Command =
             serde_json::from_str(line).unwrap_or_else(|err| panic!("line {}: {err}", number + 1));
@@ -61,7 +61,7 @@ fn commands_are_read_as_they_were_written() {
 }
 
 #[test]
-fn every_kind_of_command_is_among_them() {
+fn golden_file_covers_every_command() {
     let written: Vec<String> = every_act().into_iter().map(|act| line(&act)).collect();
     assert_eq!(written.join("\n"), GOLDEN.trim_end());
 }

@@ -13,7 +13,7 @@ pub(super) fn push_from(lab: &mut Lab, name: &str, git_rev: &str) -> Reply {
 }
 
 #[test]
-fn a_clean_commit_replaces_a_dirty_one() {
+fn clean_commit_replaces_a_dirty_one() {
     let mut lab = Lab::newest(1);
     for (pushed, expected) in [("1-dirty", "1-dirty"), ("2", "2"), ("2-dirty", "2"), ("", "2"), ("3", "3")] {
         assert!(matches!(push_from(&mut lab, "a", pushed), Reply::Joined(_)));
@@ -33,7 +33,7 @@ fn only_completed_revisions_outlast_the_history() {
 }
 
 #[test]
-fn an_older_fleet_uses_its_history() {
+fn older_fleet_uses_its_history() {
     let mut lab = Lab::serving(1);
     push_from(&mut lab, "b", "1a2b");
     assert!(lab.service().git_revs.is_empty());

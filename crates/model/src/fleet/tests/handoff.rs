@@ -29,7 +29,7 @@ fn holders_after(mut lab: Lab, act: Act) -> Vec<u32> {
 }
 
 #[test]
-fn the_next_host_has_it_once_all_agents_know_of_that() {
+fn slot_is_handed_off_from_level_2() {
     for (level, holders) in [(1, vec![]), (2, vec![2])] {
         let (lab, act) = changing(level, &[1, 2, 3, 4]);
         assert_eq!(holders_after(lab, act), holders);
@@ -37,7 +37,7 @@ fn the_next_host_has_it_once_all_agents_know_of_that() {
 }
 
 #[test]
-fn what_has_happened_since_the_plan_counts() {
+fn handoff_respects_changes_since_the_plan() {
     let ask = |request| Act::Ask { service: web(), by: by("because"), request };
     for (meanwhile, holders) in [
         (ask(Request::Pause), vec![]),
@@ -51,14 +51,14 @@ fn what_has_happened_since_the_plan_counts() {
 }
 
 #[test]
-fn a_host_does_not_choose_its_successor() {
+fn host_does_not_choose_its_successor() {
     let (lab, act) = changing(2, &[1, 2, 3, 4]);
     let command = Command { proposer: "h1/x".into(), sequence: 1, at: WallTime(0), act };
-    assert_no(&lab.fleet.check_proposer(&command), "not now");
+    assert_step_refused(&lab.fleet.check_proposer(&command), "not now");
 }
 
 #[test]
-fn the_canary_begins_the_next_wave_unless_the_plan_is_outdated() {
+fn canary_starts_next_wave_unless_plan_is_stale() {
     let ask = |request| Some(Act::Ask { service: web(), by: by("because"), request });
     let set = |policy| ask(Request::SetPolicy { policy });
     for (meanwhile, waves) in [
@@ -80,7 +80,7 @@ fn the_canary_begins_the_next_wave_unless_the_plan_is_outdated() {
 }
 
 #[test]
-fn a_gate_or_freeze_that_is_newer_than_the_plan_stops_a_handoff() {
+fn newer_gate_or_freeze_stops_a_handoff() {
     let gate = Gate {
         name: "hours".into(),
         at: GatePoint::Wave,

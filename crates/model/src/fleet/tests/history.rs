@@ -1,8 +1,8 @@
 //! Replays short logs of each fleet level. The simulator's recorded logs cover level 3 in depth.
 //!
-//! `history.golden` is from level 1, and `history_N.golden` from level N. Each line has an entry and its reply; the last has
-//! the final state. If this test fails, replicas of two releases would diverge: see *Changing what apply does* in
-//! ARCHITECTURE. To record an unreleased level, run `cargo test -p model played_again -- --nocapture`.
+//! `history.golden` is from level 1, and `history_N.golden` from level N. Each line has an entry and its reply; the
+//! last has the final state. If this test fails, replicas of two releases would diverge: see *Changing what apply does*
+//! in ARCHITECTURE. To record an unreleased level, run `cargo test -p model fresh_log_replays -- --nocapture`.
 
 use std::cell::RefCell;
 
@@ -32,13 +32,13 @@ fn line(value: &impl serde::Serialize) -> String {
 }
 
 /// Replays a log, and checks each reply and the final state.
-fn play(history: &str) -> Fleet {
+fn replay(history: &str) -> Fleet {
     let (log, state) = history.trim_end().rsplit_once('\n').unwrap();
     let mut fleet = Fleet::default();
     for (number, recorded) in log.lines().enumerate() {
         let (command, reply): (Command, Reply) = serde_json::from_str(recorded).unwrap();
-        let now = fleet.apply(Revision(number as u64 + 1), &command);
-        assert_eq!(line(&now), line(&reply), "entry {} is {command:?}", number + 1);
+        let actual = fleet.apply(Revision(number as u64 + 1), &command);
+        assert_eq!(line(&actual), line(&reply), "entry {} is {command:?}", number + 1);
     }
     let recorded: Fleet = serde_json::from_str(state).unwrap();
     assert_eq!(fleet, recorded);
@@ -46,9 +46,9 @@ fn play(history: &str) -> Fleet {
 }
 
 #[test]
-fn the_log_of_an_earlier_release_has_the_same_answers_and_ends_in_the_same_state() {
+fn golden_logs_replay_identically() {
     for (level, history) in GOLDEN {
-        assert_eq!(play(history).level, level);
+        assert_eq!(replay(history).level, level);
     }
 }
 
@@ -73,10 +73,10 @@ fn write(level: u32) -> (String, Fleet) {
 }
 
 #[test]
-fn what_was_written_down_is_played_again_to_the_same_end() {
+fn fresh_log_replays_identically() {
     for (level, _) in GOLDEN {
         let (history, fleet) = write(level);
         println!("level {level}\n{history}");
-        assert_eq!(play(&history), fleet);
+        assert_eq!(replay(&history), fleet);
     }
 }

@@ -6,14 +6,14 @@ use super::*;
 const NEXT: u32 = SUPPORTED_LEVEL + 1;
 
 #[test]
-fn another_state_directory_under_the_same_name_is_refused() {
+fn same_name_with_another_state_directory_is_refused() {
     let mut lab = Lab::serving(2);
     assert_refused(&lab.apply(Act::Enrol(enrolment(1, "a clone"))), "another host");
     assert_eq!(lab.here(1).current_id(), Some(&id("a")));
 }
 
 #[test]
-fn a_restarted_agent_keeps_what_is_known_and_renews_what_it_says() {
+fn reenrolment_keeps_state_and_updates_declarations() {
     let mut lab = Lab::serving(1);
     let mut again = enrolment(1, "state-1");
     again.address = "10.9.9.9:1".parse().unwrap();
@@ -26,7 +26,7 @@ fn a_restarted_agent_keeps_what_is_known_and_renews_what_it_says() {
 }
 
 #[test]
-fn a_word_of_an_earlier_run_that_comes_late_is_noticed() {
+fn late_enrolment_of_an_earlier_run_is_detected() {
     let mut lab = Lab::serving(1);
     let mut enrol = |run: &str, port| {
         let mut enrolment = enrolment(1, "state-1");
@@ -40,13 +40,13 @@ fn a_word_of_an_earlier_run_that_comes_late_is_noticed() {
     let mine = enrol("h1/second", 80);
     let since = mine.revision;
     assert!(!mine.needs_enrolment("h1/second", since));
-    assert!(!Assignment::default().needs_enrolment("h1/second", since), "what is older says nothing");
-    assert!(enrol("h1/first", 81).needs_enrolment("h1/second", since), "the fleet goes by the port of old");
+    assert!(!Assignment::default().needs_enrolment("h1/second", since), "an older assignment is ignored");
+    assert!(enrol("h1/first", 81).needs_enrolment("h1/second", since), "the fleet has the old port");
     assert!(!enrol("h1/third", 80).needs_enrolment("h1/third", since));
 }
 
 #[test]
-fn a_host_that_is_back_after_its_departure_is_a_new_one() {
+fn departed_host_reenrols_as_new() {
     let mut lab = Lab::serving(2);
     lab.terminate(2);
     assert_eq!(lab.apply(Act::Enrol(enrolment(2, "another state"))), Reply::Done);
@@ -55,11 +55,11 @@ fn a_host_that_is_back_after_its_departure_is_a_new_one() {
 }
 
 #[test]
-fn a_terminated_machine_is_not_brought_back_by_what_it_said_before() {
+fn terminated_host_cannot_reenrol() {
     let mut lab = Lab::serving(2);
     lab.terminate(2);
     assert_refused(&lab.apply(Act::Enrol(enrolment(2, "state-2"))), "terminated");
-    assert_eq!(lab.fleet.hosts[&h(2)].departed, Some(Evidence::Terminated), "it stays a fact");
+    assert_eq!(lab.fleet.hosts[&h(2)].departed, Some(Evidence::Terminated), "the departure stays recorded");
     let rollout = lab.pushed("b");
     assert!(!lab.rollout(rollout).parts.contains_key(&h(2)), "no rollout waits for it");
     // An operator may remove a live host by mistake. It then enrols as a new host.
@@ -69,7 +69,7 @@ fn a_terminated_machine_is_not_brought_back_by_what_it_said_before() {
 }
 
 #[test]
-fn a_departure_is_kept_as_a_fact_and_removal_owes_a_reason() {
+fn removal_needs_a_reason_and_stays_recorded() {
     let mut lab = Lab::serving(3);
     let removed = |reason| Act::Depart { host: h(1), evidence: Evidence::Removed(by(reason)) };
     assert_refused(&lab.apply(removed(" ")), "reason missing");
@@ -83,7 +83,7 @@ fn a_departure_is_kept_as_a_fact_and_removal_owes_a_reason() {
 }
 
 #[test]
-fn silence_is_no_evidence() {
+fn silent_host_keeps_its_slot() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1]);
@@ -98,7 +98,7 @@ fn silence_is_no_evidence() {
 }
 
 #[test]
-fn a_service_that_is_no_longer_declared_leaves_the_rollout() {
+fn undeclared_service_leaves_the_rollout() {
     let mut lab = Lab::serving(2);
     let rollout = lab.pushed("b");
     let without = Enrolment { declares: BTreeMap::new(), ..enrolment(2, "state-2") };
@@ -109,7 +109,7 @@ fn a_service_that_is_no_longer_declared_leaves_the_rollout() {
 }
 
 #[test]
-fn a_service_that_is_no_longer_declared_stays_while_it_changes_or_migrates() {
+fn undeclared_service_finishes_change_and_migration() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.grant_migration(2, "m1").unwrap();
@@ -143,7 +143,7 @@ fn departed_hosts_are_remembered_up_to_a_limit() {
 }
 
 #[test]
-fn the_level_is_raised_only_when_every_host_supports_it() {
+fn level_is_raised_only_if_all_hosts_support_it() {
     let mut lab = Lab::bare(1);
     assert_eq!(lab.fleet.level, 1);
     lab.apply(Act::Enrol(Enrolment { level: NEXT + 1, ..enrolment(2, "state-2") }));
@@ -155,7 +155,7 @@ fn the_level_is_raised_only_when_every_host_supports_it() {
 }
 
 #[test]
-fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothing() {
+fn agent_below_the_fleet_level_is_refused() {
     let mut lab = Lab::bare(2);
     for (host, level) in [(1, NEXT), (2, NEXT + 1)] {
         lab.apply(Act::Enrol(Enrolment { level, ..enrolment(host, &format!("state-{host}")) }));
@@ -176,10 +176,10 @@ fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothin
 }
 
 #[test]
-fn an_assignment_is_the_hosts_own_view() {
+fn assignment_is_the_hosts_own_view() {
     let mut lab = Lab::serving(2);
     let unenrolled = Assignment { revision: lab.fleet.revision, ..Assignment::default() };
-    assert_eq!(lab.fleet.assignment(&h(9)), unenrolled, "not enrolled, and as new as the fleet");
+    assert_eq!(lab.fleet.assignment(&h(9)), unenrolled, "empty, at the fleet's revision");
     let rollout = lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
     let view = lab.fleet.assignment(&h(1)).services.remove(&web()).unwrap();
@@ -226,13 +226,13 @@ fn an_assignment_is_the_hosts_own_view() {
 }
 
 #[test]
-fn what_a_host_may_collect_no_longer_counts_as_staged() {
+fn collectable_release_no_longer_counts_as_staged() {
     let mut lab = Lab::serving(1);
     lab.completes("b");
     lab.completes("c");
     assert_eq!(lab.here(1).staged, [id("c")].into());
     let Reply::Accepted(rollout) = lab.ask(Request::Rollback) else { panic!("refused") };
-    assert_no(&lab.step(Step::EndStaging { rollout, dropped: Vec::new() }), "not staged");
+    assert_step_refused(&lab.step(Step::EndStaging { rollout, dropped: Vec::new() }), "not staged");
     lab.stages("b");
     assert_eq!(lab.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
 }

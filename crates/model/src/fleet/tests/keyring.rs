@@ -52,7 +52,7 @@ fn keyed() -> Lab {
 }
 
 #[test]
-fn a_second_key_is_shown_once_and_admitted_after_a_removal_but_not_after_termination() {
+fn second_host_key_is_accepted_only_after_removal() {
     let mut lab = keyed();
     assert_refused(&lab.apply(of_host(3, 1)), "second key");
     let events = lab.fleet.events.len();
@@ -71,7 +71,7 @@ fn a_second_key_is_shown_once_and_admitted_after_a_removal_but_not_after_termina
 }
 
 #[test]
-fn a_key_names_its_successor_and_cannot_take_that_of_another_owner() {
+fn renewal_cannot_take_another_owners_key() {
     let mut lab = keyed();
     let renew = |old, new| Act::Key(KeyChange::Renew { old: key(old), new: key(new) });
     for act in [renew(1, 2), renew(9, 3), trust(2, job("ci"), 1, None)] {
@@ -84,7 +84,7 @@ fn a_key_names_its_successor_and_cannot_take_that_of_another_owner() {
 }
 
 #[test]
-fn a_flood_of_keys_pushes_out_only_its_own_and_time_ends_none_of_a_host() {
+fn eviction_is_per_owner_and_spares_host_keys() {
     let mut lab = keyed();
     lab.apply(trust(3, job("quiet"), 1, None));
     for number in 10..=200 {
@@ -92,11 +92,11 @@ fn a_flood_of_keys_pushes_out_only_its_own_and_time_ends_none_of_a_host() {
     }
     assert_eq!(keys(&lab)[..4], [1, 2, 3, 73]);
     lab.apply(trust(3, job("another"), 2 * USER_KEY_TTL_MS, None));
-    assert_eq!(keys(&lab), [1, 2, 3], "a key that has ended is free for another owner");
+    assert_eq!(keys(&lab), [1, 2, 3], "an expired key is free for another owner");
 }
 
 #[test]
-fn a_token_and_a_signed_call_count_once_also_after_a_snapshot() {
+fn tickets_are_single_use_across_snapshots() {
     let mut lab = keyed();
     let restart = Act::Ask { service: web(), by: by(""), request: Request::Restart };
     let restart = restart.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });

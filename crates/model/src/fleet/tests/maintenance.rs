@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_stop_takes_all_hosts_out_at_once_and_refuses_rollouts_until_the_start() {
+fn stop_drains_all_hosts_and_blocks_rollouts() {
     let mut lab = Lab::newest(3);
     assert_refused(
         &lab.apply(Act::Ask { service: web(), by: by(""), request: Request::Stop }),
@@ -26,7 +26,7 @@ fn a_stop_takes_all_hosts_out_at_once_and_refuses_rollouts_until_the_start() {
 }
 
 #[test]
-fn a_stop_waits_for_the_rollout_and_for_the_fleet_level() {
+fn stop_is_refused_during_rollout_or_at_level_1() {
     assert_refused(&Lab::serving(1).ask(Request::Stop), "not now");
     let mut lab = Lab::newest(1);
     lab.pushed("b");
@@ -34,7 +34,7 @@ fn a_stop_waits_for_the_rollout_and_for_the_fleet_level() {
 }
 
 #[test]
-fn a_crash_loop_leaves_other_events_in_place() {
+fn crash_loop_leaves_other_events_in_place() {
     let mut lab = Lab::newest(1);
     let before = lab.fleet.events.iter().filter(|event| !event.is_flap()).count();
     for _ in 0..EVENTS_KEPT {

@@ -20,38 +20,38 @@ fn resolve(verdict: Verdict) -> Request {
 }
 
 #[test]
-fn the_lock_is_given_once_per_fleet() {
+fn fleet_migration_lock_is_granted_once() {
     let mut lab = Lab::serving(2);
     let rollout = lab.pushed("m1");
-    assert_no(&lab.grant_migration(1, "m1"), "no rollout");
+    assert_step_refused(&lab.grant_migration(1, "m1"), "no rollout");
     lab.stages("m1");
     lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-    assert_no(&lab.grant_migration(9, "m1"), "unknown host");
-    assert_no(&lab.grant_migration(1, "m2"), "no rollout");
+    assert_step_refused(&lab.grant_migration(9, "m1"), "unknown host");
+    assert_step_refused(&lab.grant_migration(1, "m2"), "no rollout");
     assert_eq!(lab.grant_migration(1, "m1"), Ok(()));
-    assert_no(&lab.grant_migration(2, "m1"), "migration locked");
-    assert_no(&lab.step(Step::EndMigrating { rollout }), "not migrated");
+    assert_step_refused(&lab.grant_migration(2, "m1"), "migration locked");
+    assert_step_refused(&lab.step(Step::EndMigrating { rollout }), "not migrated");
     lab.migration_ended(1, MigrationEnd::Succeeded);
-    assert_no(&lab.grant_migration(2, "m1"), "migration locked");
+    assert_step_refused(&lab.grant_migration(2, "m1"), "migration locked");
     assert_eq!(lab.step(Step::EndMigrating { rollout }), Ok(()));
 }
 
 #[test]
-fn the_lock_is_given_on_each_host_one_after_the_other() {
+fn per_host_migrations_run_one_at_a_time() {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(1) });
     let rollout = lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
-    assert_no(&lab.grant_migration(2, "m1"), "migration locked");
+    assert_step_refused(&lab.grant_migration(2, "m1"), "migration locked");
     lab.migration_ended(1, MigrationEnd::Succeeded);
-    assert_no(&lab.grant_migration(1, "m1"), "migration locked");
-    assert_no(&lab.step(Step::EndMigrating { rollout }), "not migrated");
+    assert_step_refused(&lab.grant_migration(1, "m1"), "migration locked");
+    assert_step_refused(&lab.step(Step::EndMigrating { rollout }), "not migrated");
     lab.migrates(2, "m1", MigrationEnd::Succeeded);
     assert_eq!(lab.step(Step::EndMigrating { rollout }), Ok(()));
     lab.finishes();
 }
 
 #[test]
-fn another_machine_of_the_same_name_is_migrated_by_itself() {
+fn replaced_host_needs_its_own_migration() {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(1) });
     let rollout = lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::Succeeded);
@@ -68,7 +68,7 @@ fn another_machine_of_the_same_name_is_migrated_by_itself() {
 }
 
 #[test]
-fn what_nobody_knows_of_a_machine_that_is_gone_is_not_said_of_the_next_one() {
+fn replaced_host_does_not_inherit_an_unknown_result() {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(1) });
     let rollout = lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::Succeeded);
@@ -79,12 +79,12 @@ fn what_nobody_knows_of_a_machine_that_is_gone_is_not_said_of_the_next_one() {
     assert!(matches!(phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. }), "{phase}");
     lab.apply(Act::Enrol(enrolment(2, "another state")));
     assert_eq!(state(&lab, "m1", 2), MigrationState::Never);
-    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Migrating, "nothing waits for a word any more");
+    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Migrating, "no verdict is needed any more");
     assert_refused(&lab.ask(resolve(Verdict::Succeeded)), "not now");
 }
 
 #[test]
-fn where_it_runs_is_settled_by_the_first_grant() {
+fn first_grant_fixes_the_migration_scope() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
@@ -94,7 +94,7 @@ fn where_it_runs_is_settled_by_the_first_grant() {
 }
 
 #[test]
-fn a_failure_ends_the_rollout_and_condemns_the_release() {
+fn failure_ends_the_rollout_and_quarantines() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("m1");
     lab.migrates(1, "m1", failed());
@@ -105,7 +105,7 @@ fn a_failure_ends_the_rollout_and_condemns_the_release() {
 }
 
 #[test]
-fn a_failure_after_the_abort_condemns_the_release_all_the_same() {
+fn failure_after_abort_still_quarantines() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
@@ -116,7 +116,7 @@ fn a_failure_after_the_abort_condemns_the_release_all_the_same() {
 }
 
 #[test]
-fn an_end_that_nobody_saw_is_held_for_an_operator() {
+fn unknown_result_halts_the_rollout() {
     type Lose = fn(&mut Lab);
     let table: &[(&str, Lose)] = &[
         ("reported", |lab| drop(lab.migration_ended(1, unknown()))),
@@ -133,23 +133,23 @@ fn an_end_that_nobody_saw_is_held_for_an_operator() {
         assert_eq!(lab.rollout(rollout).phase, halted, "{what}");
         assert_eq!(lab.service().migration_lock, None, "{what}");
         assert!(matches!(state(&lab, "m1", 2), MigrationState::Unknown { .. }), "{what}");
-        assert_no(&lab.grant_migration(2, "m1"), "no rollout");
+        assert_step_refused(&lab.grant_migration(2, "m1"), "no rollout");
         assert_refused(&lab.ask(Request::Resume), "not now");
     }
 }
 
 #[test]
-fn silence_frees_no_migration_lock() {
+fn silent_host_keeps_the_migration_lock() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
     lab.silent(1);
-    assert_no(&lab.grant_migration(2, "m1"), "migration locked");
+    assert_step_refused(&lab.grant_migration(2, "m1"), "migration locked");
     assert_eq!(lab.migration_ended(1, MigrationEnd::Succeeded), Reply::Done);
 }
 
 #[test]
-fn a_late_word_under_an_old_fence_is_refused() {
+fn report_with_a_stale_fence_is_refused() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
@@ -168,7 +168,7 @@ fn a_late_word_under_an_old_fence_is_refused() {
 }
 
 #[test]
-fn an_operator_resolves_the_doubt() {
+fn operator_resolves_an_unknown_result() {
     for verdict in [Verdict::Succeeded, Verdict::Failed, Verdict::Retry] {
         let mut lab = Lab::serving(2);
         let rollout = lab.staged("m1");
@@ -190,7 +190,7 @@ fn an_operator_resolves_the_doubt() {
 }
 
 #[test]
-fn a_new_push_of_a_release_in_doubt_is_halted_too() {
+fn unknown_result_also_halts_a_repeated_push() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.migrates(1, "m1", unknown());
@@ -203,7 +203,7 @@ fn a_new_push_of_a_release_in_doubt_is_halted_too() {
 }
 
 #[test]
-fn one_that_was_not_started_may_be_started_again() {
+fn unstarted_migration_can_be_granted_again() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
@@ -212,7 +212,7 @@ fn one_that_was_not_started_may_be_started_again() {
 }
 
 #[test]
-fn one_that_was_started_cannot_turn_out_not_to_have_been() {
+fn not_started_report_after_a_start_means_unknown() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::NotStarted { reason: "no record".into() });
@@ -226,15 +226,15 @@ fn no_host_starts_a_release_that_is_not_migrated() {
     lab.completes("m1");
     lab.enrol(2);
     lab.stages("m1");
-    assert_no(&lab.step(Step::Converge { host: h(2) }), "not migrated");
+    assert_step_refused(&lab.step(Step::Converge { host: h(2) }), "not migrated");
     lab.grant_migration(2, "m1").unwrap();
-    assert_no(&lab.step(Step::Converge { host: h(2) }), "not migrated");
+    assert_step_refused(&lab.step(Step::Converge { host: h(2) }), "not migrated");
     lab.migration_ended(2, MigrationEnd::Succeeded);
     assert_eq!(lab.step(Step::Converge { host: h(2) }), Ok(()));
 }
 
 #[test]
-fn a_joiners_failure_does_not_condemn_what_all_others_run() {
+fn failure_on_a_joiner_does_not_quarantine() {
     let mut lab = Lab::serving_with(1, Policy { migrate: MigratePer::Host, ..policy(1) });
     lab.completes("m1");
     lab.enrol(2);
@@ -246,7 +246,7 @@ fn a_joiners_failure_does_not_condemn_what_all_others_run() {
 }
 
 #[test]
-fn a_failure_while_hosts_are_changed_rolls_them_back() {
+fn failure_rolls_changed_hosts_back() {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(2) });
     let rollout = lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::Succeeded);
@@ -262,7 +262,7 @@ fn a_failure_while_hosts_are_changed_rolls_them_back() {
 }
 
 #[test]
-fn an_abort_in_doubt_takes_changed_hosts_back() {
+fn abort_with_an_unknown_result_rolls_back() {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(2) });
     let rollout = lab.staged("m1");
     lab.migrates(1, "m1", MigrationEnd::Succeeded);
@@ -277,7 +277,7 @@ fn an_abort_in_doubt_takes_changed_hosts_back() {
 }
 
 #[test]
-fn a_doubt_that_ends_badly_ends_a_new_push_of_the_release_in_staging() {
+fn failed_verdict_ends_a_staging_push() {
     let mut lab = Lab::serving(2);
     lab.staged("m1");
     lab.migrates(1, "m1", unknown());
@@ -288,7 +288,7 @@ fn a_doubt_that_ends_badly_ends_a_new_push_of_the_release_in_staging() {
 }
 
 #[test]
-fn what_a_failed_migration_wrote_is_kept_as_long_as_its_rollout_and_its_outcome_for_good() {
+fn result_outlives_the_pruned_output() {
     let mut lab = Lab::serving(1);
     for n in 1..=60 {
         let name = format!("m{n}");
@@ -304,7 +304,7 @@ fn what_a_failed_migration_wrote_is_kept_as_long_as_its_rollout_and_its_outcome_
 }
 
 #[test]
-fn what_is_known_of_a_migration_is_told_once_for_the_fleet_or_for_each_host() {
+fn states_are_listed_per_fleet_or_per_host() {
     let running = |host| MigrationState::Running { host: h(host), started: false };
     for (migrate, expected) in [(MigratePer::Fleet, None), (MigratePer::Host, Some(h(1)))] {
         let mut lab = Lab::serving_with(2, Policy { migrate, ..policy(1) });

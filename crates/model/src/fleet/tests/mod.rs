@@ -28,7 +28,7 @@ mod proposals;
 mod quarantine;
 mod queue;
 mod rebuild;
-mod recalls;
+mod revoked_grants;
 mod removal;
 mod reports;
 mod setbacks;
@@ -159,7 +159,7 @@ impl Lab {
             before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !reassigned.contains(host))
         {
             let known = Assignment { revision, ..before.assignment(host) };
-            assert_eq!(self.fleet.assignment(host), known, "{host} is not told of {command:?}");
+            assert_eq!(self.fleet.assignment(host), known, "{host} was not reassigned after {command:?}");
         }
         crate::test_log::save(revision, command);
         history::record(command, &reply);
@@ -171,9 +171,9 @@ impl Lab {
     fn check(&self) {
         for service in self.fleet.services.values() {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
-                assert_eq!(rollout.outcome(), None, "{} is over, but under way", rollout.id);
+                assert_eq!(rollout.outcome(), None, "{} has ended but is active or queued", rollout.id);
             }
-            assert!(service.active.is_some() || service.next.is_none(), "a rollout waits behind none");
+            assert!(service.active.is_some() || service.next.is_none(), "queued without an active rollout");
         }
     }
 
@@ -222,7 +222,7 @@ impl Lab {
         self.apply(Act::Silent { host: h(host) })
     }
 
-    pub(super) fn falls_out(&mut self, host: u32, cause: Cause) -> Reply {
+    pub(super) fn report_out(&mut self, host: u32, cause: Cause) -> Reply {
         self.availability(host, Availability::Out, cause)
     }
 
@@ -256,7 +256,7 @@ impl Lab {
     }
 
     pub(super) fn active(&self) -> RolloutId {
-        self.service().active.expect("no rollout is under way")
+        self.service().active.expect("a rollout should be active")
     }
 
     /// Reports the release as staged on every host.
@@ -380,7 +380,7 @@ impl Lab {
     }
 
     pub(super) fn migration_ended(&mut self, host: u32, end: MigrationEnd) -> Reply {
-        let fence = self.service().migration_lock.as_ref().expect("nobody has the lock").fence;
+        let fence = self.service().migration_lock.as_ref().expect("the lock should be held").fence;
         self.report(host, Report::MigrationEnded { fence, end, tail: "log".into() })
     }
 
@@ -401,7 +401,7 @@ pub(super) fn assert_refused(reply: &Reply, expected: &str) {
 }
 
 #[track_caller]
-pub(super) fn assert_no(result: &Result<(), Refusal>, expected: &str) {
+pub(super) fn assert_step_refused(result: &Result<(), Refusal>, expected: &str) {
     match result {
         Err(refusal) => assert_eq!(refusal.word(), expected, "{refusal}"),
         Ok(()) => panic!("expected a refusal ({expected})"),

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_overrides_a_promise_owes_a_reason() {
+fn overrides_require_a_reason() {
     let table = [
         Request::ResolveMigration { release: id("m1"), verdict: Verdict::Retry },
         Request::ReleaseQuarantine { release: id("b") },
@@ -17,13 +17,13 @@ fn what_overrides_a_promise_owes_a_reason() {
     ];
     for request in table {
         let mut lab = Lab::serving(1);
-        let asks = Act::Ask { service: web(), by: by(" "), request: request.clone() };
-        assert_refused(&lab.apply(asks), "reason missing");
+        let act = Act::Ask { service: web(), by: by(" "), request: request.clone() };
+        assert_refused(&lab.apply(act), "reason missing");
     }
 }
 
 #[test]
-fn without_a_rollout_there_is_nothing_to_pause_resume_or_abort() {
+fn pause_resume_and_abort_need_a_rollout() {
     for request in [Request::Pause, Request::Resume, Request::Abort { leave: false }] {
         assert_refused(&Lab::serving(1).ask(request), "no rollout");
     }
@@ -33,7 +33,7 @@ fn without_a_rollout_there_is_nothing_to_pause_resume_or_abort() {
 }
 
 #[test]
-fn a_pause_takes_back_what_has_not_begun_and_lets_the_rest_finish() {
+fn pause_revokes_only_unstarted_grants() {
     let mut lab = Lab::serving_with(3, policy(2));
     let rollout = lab.staged("b");
     lab.wave(&[1, 2, 3]);
@@ -42,14 +42,14 @@ fn a_pause_takes_back_what_has_not_begun_and_lets_the_rest_finish() {
     lab.begins(1);
     lab.ask(Request::Pause);
     assert_eq!((lab.here(2).change.clone(), lab.part(rollout, 2)), (None, PartState::Pending));
-    assert_no(&lab.grant(2), "outdated");
+    assert_step_refused(&lab.grant(2), "outdated");
     lab.changes(1);
     lab.ask(Request::Resume);
     lab.finishes();
 }
 
 #[test]
-fn an_abort_before_anything_was_touched_just_ends() {
+fn early_abort_needs_no_rollback() {
     type Prepare = fn(&mut Lab);
     let table: &[(&str, Prepare)] = &[
         ("staging", |lab| {
@@ -89,7 +89,7 @@ fn half_way() -> (Lab, RolloutId) {
 }
 
 #[test]
-fn an_abort_takes_changed_hosts_back_and_cannot_be_aborted_itself() {
+fn abort_rolls_back_and_cannot_be_aborted() {
     let (mut lab, rollout) = half_way();
     lab.ask(Request::Abort { leave: false });
     assert!(lab.here(2).change.as_ref().unwrap().revert);
@@ -103,7 +103,7 @@ fn an_abort_takes_changed_hosts_back_and_cannot_be_aborted_itself() {
 }
 
 #[test]
-fn an_abort_with_leave_leaves_the_fleet_mixed_until_something_completes() {
+fn abort_with_leave_marks_the_fleet_mixed() {
     let (mut lab, rollout) = half_way();
     lab.ask(Request::Abort { leave: true });
     assert_eq!(lab.outcome(rollout), Some(&Outcome::Aborted));
@@ -114,7 +114,7 @@ fn an_abort_with_leave_leaves_the_fleet_mixed_until_something_completes() {
 }
 
 #[test]
-fn rollback_goes_to_the_release_completed_before() {
+fn rollback_targets_the_previous_release() {
     let mut lab = Lab::serving(2);
     assert_refused(&lab.ask(Request::Rollback), "nothing before");
     lab.completes("b");
@@ -128,7 +128,7 @@ fn rollback_goes_to_the_release_completed_before() {
 }
 
 #[test]
-fn rollback_of_a_rollout_under_way_takes_it_back_and_drops_what_waits() {
+fn rollback_reverts_active_and_drops_queued_push() {
     let (mut lab, rollout) = half_way();
     let next = lab.pushed("c");
     let Reply::Accepted(rollback) = lab.ask(Request::Rollback) else { panic!("refused") };
@@ -156,7 +156,7 @@ fn restart_takes_every_host_through_a_change() {
 }
 
 #[test]
-fn a_restart_that_is_given_up_leaves_no_mixed_fleet() {
+fn aborted_restart_does_not_mark_the_fleet_mixed() {
     let mut lab = Lab::serving(2);
     let Reply::Accepted(rollout) = lab.ask(Request::Restart) else { panic!("refused") };
     lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
@@ -168,7 +168,7 @@ fn a_restart_that_is_given_up_leaves_no_mixed_fleet() {
 }
 
 #[test]
-fn a_broken_slot_makes_its_fence_worthless() {
+fn breaking_a_slot_invalidates_its_fence() {
     let (mut lab, rollout) = half_way();
     assert_refused(&lab.ask(Request::BreakSlot { host: h(3) }), "not now");
     let fence = lab.fence(2);
@@ -178,34 +178,34 @@ fn a_broken_slot_makes_its_fence_worthless() {
 }
 
 #[test]
-fn only_the_grant_that_was_shown_is_broken() {
+fn break_grant_requires_the_current_fence() {
     let (mut lab, _) = half_way();
     let fence = lab.fence(2);
-    let breaks = |lock, fence| Request::BreakGrant { lock, fence };
+    let break_grant = |lock, fence| Request::BreakGrant { lock, fence };
     let slot = |n| Lock::SlotOf(h(n));
     // Try another host's fence, and one that was never issued.
-    let Reply::Refused(refusal) = lab.ask(breaks(slot(3), fence)) else { panic!("it was broken") };
+    let Reply::Refused(refusal) = lab.ask(break_grant(slot(3), fence)) else { panic!("expected a refusal") };
     let held =
         format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
     assert_eq!(refusal.to_string(), held);
     // The slot is broken and granted again before the operator confirms.
-    assert_eq!(lab.ask(breaks(slot(2), fence)), Reply::Done);
+    assert_eq!(lab.ask(break_grant(slot(2), fence)), Reply::Done);
     lab.grant(2).unwrap();
     let new_fence = lab.fence(2);
     assert_ne!(new_fence, fence);
-    let Reply::Refused(refusal) = lab.ask(breaks(slot(2), fence)) else { panic!("it was broken") };
+    let Reply::Refused(refusal) = lab.ask(break_grant(slot(2), fence)) else { panic!("expected a refusal") };
     assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
-    assert_eq!(lab.fence(2), new_fence, "the grant that nobody was shown is gone");
-    assert_eq!(lab.ask(breaks(slot(2), new_fence)), Reply::Done);
-    let Reply::Refused(refusal) = lab.ask(breaks(Lock::Migration, new_fence)) else {
-        panic!("it was broken")
+    assert_eq!(lab.fence(2), new_fence, "the newer grant must survive");
+    assert_eq!(lab.ask(break_grant(slot(2), new_fence)), Reply::Done);
+    let Reply::Refused(refusal) = lab.ask(break_grant(Lock::Migration, new_fence)) else {
+        panic!("expected a refusal")
     };
-    let nobody = format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
-    assert_eq!(refusal.to_string(), nobody);
+    let unheld = format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
+    assert_eq!(refusal.to_string(), unheld);
 }
 
 #[test]
-fn a_host_whose_turn_has_not_come_leaves_the_rollout_when_it_is_excluded_or_drained() {
+fn exclude_or_drain_drops_a_pending_host() {
     for request in [Request::Exclude { host: h(3) }, Request::Drain { host: h(3) }] {
         let (mut lab, rollout) = half_way();
         lab.ask(request.clone());
@@ -216,7 +216,7 @@ fn a_host_whose_turn_has_not_come_leaves_the_rollout_when_it_is_excluded_or_drai
 }
 
 #[test]
-fn a_host_in_mid_step_that_comes_back_has_no_turn_when_it_is_excluded_or_drained() {
+fn exclude_or_drain_drops_an_abandoning_host() {
     for request in [Request::Exclude { host: h(2) }, Request::Drain { host: h(2) }] {
         let (mut lab, rollout) = half_way();
         lab.ask(request.clone());
@@ -228,18 +228,18 @@ fn a_host_in_mid_step_that_comes_back_has_no_turn_when_it_is_excluded_or_drained
 }
 
 #[test]
-fn an_unbegun_grant_is_taken_back_from_an_excluded_host() {
+fn exclude_revokes_an_unstarted_grant() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1, 2]);
     lab.grant(1).unwrap();
     lab.ask(Request::Exclude { host: h(1) });
     assert_eq!(lab.here(1).change, None);
-    assert_no(&lab.grant(1), "outdated");
+    assert_step_refused(&lab.grant(1), "outdated");
 }
 
 #[test]
-fn a_host_that_still_goes_back_has_its_turn_after_the_resume() {
+fn reverting_host_gets_another_turn_after_resume() {
     let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
     let rollout = lab.staged("b");
     lab.wave(&[1, 2]);
@@ -254,7 +254,7 @@ fn a_host_that_still_goes_back_has_its_turn_after_the_resume() {
 }
 
 #[test]
-fn a_pause_takes_no_grant_back_that_is_not_of_the_rollout() {
+fn pause_keeps_maintenance_grants() {
     let mut lab = Lab::serving_with(3, policy(2));
     lab.staged("b");
     lab.ask(Request::Drain { host: h(3) });

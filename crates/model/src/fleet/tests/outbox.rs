@@ -47,7 +47,7 @@ pub(super) fn every_act() -> Vec<Act> {
 }
 
 #[test]
-fn it_needs_level_3_and_the_leader_and_changes_no_service() {
+fn changes_need_level_3_and_the_leader() {
     let mut old = Lab::serving(2);
     let mut new = Lab::newest(2);
     let before = new.fleet.clone();
@@ -64,7 +64,7 @@ fn it_needs_level_3_and_the_leader_and_changes_no_service() {
 }
 
 #[test]
-fn repeated_changes_queue_one_message_and_a_new_target_starts_now() {
+fn messages_are_deduplicated_and_not_backfilled() {
     let mut lab = subscribed();
     let ended = Act::Outbox(OutboxChange::Ended(message(Some(lab.completes("b")))));
     for act in [ended, open(Problem::Down), subscribe("b"), subscribe("a"), close()] {
@@ -81,7 +81,7 @@ fn repeated_changes_queue_one_message_and_a_new_target_starts_now() {
 }
 
 #[test]
-fn overflow_is_counted_only_for_the_target_that_is_behind() {
+fn overflow_counts_only_for_the_lagging_target() {
     let mut lab = subscribed();
     lab.apply(subscribe("b"));
     for rollout in (0..).take(MESSAGES_KEPT + 3) {

@@ -16,17 +16,17 @@ fn order_after(before: impl FnOnce(&mut Lab) -> Reply) -> Order {
     lab.grant(1).unwrap();
     let order = lab.here(1).change.as_ref().unwrap().order;
     lab.report(1, port(999));
-    assert_eq!(lab.here(1).change, None, "a grant for another port is taken back");
+    assert_eq!(lab.here(1).change, None, "a grant for another port is revoked");
     order
 }
 
 #[test]
-fn it_depends_on_the_host_the_policy_and_whether_the_port_has_worked() {
+fn order_depends_on_host_policy_and_proven_port() {
     let drains = |lab: &mut Lab, release| {
         lab.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id(release)), warm: true }))
     };
     let replace = Request::SetPolicy { policy: Policy { beside: false, ..policy(1) } };
-    assert_eq!(order_after(|lab| lab.silent(1)), Order::Trial, "it may well be in service");
+    assert_eq!(order_after(|lab| lab.silent(1)), Order::Trial, "a silent host may be in service");
     assert_eq!(order_after(|lab| lab.ask(replace)), Order::Replace);
     for (now, order) in [(180, Order::Beside), (181, Order::Trial)] {
         let proven = |lab: &mut Lab| {
@@ -38,7 +38,7 @@ fn it_depends_on_the_host_the_policy_and_whether_the_port_has_worked() {
     for (release, order) in [("z", Order::Replace), ("b", Order::Beside)] {
         let out = |lab: &mut Lab| {
             drains(lab, release);
-            lab.falls_out(1, Cause::Surroundings)
+            lab.report_out(1, Cause::Surroundings)
         };
         assert_eq!(order_after(out), order, "out, and {release} drains");
     }
@@ -61,7 +61,7 @@ fn order_of_first_host(lab: &mut Lab) -> Order {
 }
 
 #[test]
-fn after_a_restart_has_failed_beside_itself_the_next_release_is_a_trial_again() {
+fn failed_overlapping_restart_requires_a_new_trial() {
     for (phase, order) in [(PhaseKind::Probing, Order::Trial), (PhaseKind::Soaking, Order::Beside)] {
         let mut lab = with_ports(1, policy(1));
         lab.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id("z")), warm: true }));
@@ -81,7 +81,7 @@ fn after_a_restart_has_failed_beside_itself_the_next_release_is_a_trial_again() 
 }
 
 #[test]
-fn no_trial_begins_without_a_release_to_go_back_to() {
+fn trial_requires_a_fallback_release() {
     let mut lab = with_ports(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
     lab.staged("b");
     assert_eq!(order_of_first_host(&mut lab), Order::Trial);
@@ -99,7 +99,7 @@ fn no_trial_begins_without_a_release_to_go_back_to() {
 }
 
 #[test]
-fn nothing_of_it_is_taken_while_an_older_agent_may_vote() {
+fn overlap_is_refused_below_level_2() {
     let mut lab = Lab::serving(1);
     assert_eq!(lab.fleet.assignment(&h(1)).services[&web()].overlap, None);
     assert_refused(&lab.report(1, port(180)), "not now");
@@ -108,7 +108,7 @@ fn nothing_of_it_is_taken_while_an_older_agent_may_vote() {
 }
 
 #[test]
-fn a_port_is_proven_only_by_a_change_that_ran_both_releases_and_is_done() {
+fn only_a_completed_warm_overlap_proves_a_port() {
     for warm in [true, false] {
         let mut lab = with_ports(1, policy(1));
         lab.apply(Act::RaiseLevel { level: LEVEL_3 });

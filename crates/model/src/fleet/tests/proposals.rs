@@ -17,7 +17,7 @@ fn push(name: &str) -> Act {
 }
 
 #[test]
-fn the_same_number_gets_the_first_reply_and_changes_nothing() {
+fn duplicate_proposal_returns_the_cached_reply() {
     let mut lab = Lab::serving(2);
     let pushes = command("ci", 7, push("b"));
     let first = lab.send(&pushes);
@@ -29,7 +29,7 @@ fn the_same_number_gets_the_first_reply_and_changes_nothing() {
 }
 
 #[test]
-fn a_refusal_is_remembered_too() {
+fn refusals_are_cached_too() {
     let mut lab = Lab::bare(1);
     let asks = command("ci", 1, Act::Silent { host: h(2) });
     let first = lab.send(&asks);
@@ -39,7 +39,7 @@ fn a_refusal_is_remembered_too() {
 }
 
 #[test]
-fn another_proposer_or_number_is_another_proposal() {
+fn proposals_are_keyed_by_proposer_and_sequence() {
     let mut lab = Lab::serving(1);
     let first = lab.send(&command("ci", 1, push("b")));
     let Reply::Accepted(rollout) = first else { panic!("{first:?}") };
@@ -56,7 +56,7 @@ fn proposals_may_arrive_out_of_order() {
 }
 
 #[test]
-fn one_whose_reply_is_forgotten_is_refused_not_applied_again() {
+fn duplicate_with_an_evicted_reply_is_refused() {
     let mut lab = Lab::bare(1);
     for sequence in 1..=200 {
         lab.send(&command("ci", sequence, Act::Silent { host: h(1) }));
@@ -72,9 +72,9 @@ fn proposers_are_forgotten_oldest_first() {
     let Reply::Accepted(rollout) = lab.send(&asks(0)) else { panic!("refused") };
     // The lab enrolled the host, so it is one of the 512 proposers and the first to be evicted.
     for n in 1..=512 {
-        assert_eq!(lab.send(&asks(0)), Reply::Accepted(rollout), "there was room until {n}");
+        assert_eq!(lab.send(&asks(0)), Reply::Accepted(rollout), "evicted early, at {n}");
         assert_eq!(lab.send(&asks(n)), Reply::Joined(rollout));
     }
     assert_eq!(lab.send(&asks(512)), Reply::Joined(rollout));
-    assert_eq!(lab.send(&asks(0)), Reply::Joined(rollout), "a forgotten proposer is a new one");
+    assert_eq!(lab.send(&asks(0)), Reply::Joined(rollout), "an evicted proposer counts as new");
 }

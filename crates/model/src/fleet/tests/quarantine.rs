@@ -17,7 +17,7 @@ fn quarantined() -> (Lab, RolloutId) {
 }
 
 #[test]
-fn a_failed_release_is_rolled_back_and_condemned() {
+fn failed_release_is_rolled_back_and_quarantined() {
     let (mut lab, rollout) = quarantined();
     assert_eq!(lab.outcome(rollout), Some(&Outcome::RolledBack));
     assert_eq!(lab.service().quarantine[&id("b")].rollout, Some(rollout));
@@ -27,7 +27,7 @@ fn a_failed_release_is_rolled_back_and_condemned() {
 }
 
 #[test]
-fn an_operator_may_release_it_with_a_reason() {
+fn lifting_a_quarantine_requires_a_reason() {
     let (mut lab, _) = quarantined();
     let request = Request::ReleaseQuarantine { release: id("b") };
     let silent = Act::Ask { service: web(), by: by(""), request: request.clone() };
@@ -39,19 +39,19 @@ fn an_operator_may_release_it_with_a_reason() {
 }
 
 #[test]
-fn no_slot_is_given_for_it() {
+fn quarantined_release_gets_no_slot() {
     let mut lab = Lab::serving_with(3, Policy { on_failure: OnFailure::Pause, ..policy(2) });
     lab.staged("b");
     lab.wave(&[1, 2, 3]);
     lab.grant(1).unwrap();
     lab.begins(1);
     lab.fails(1);
-    assert_no(&lab.grant(2), "outdated");
+    assert_step_refused(&lab.grant(2), "outdated");
     assert_refused(&lab.ask(Request::Resume), "not now");
 }
 
 #[test]
-fn a_superseded_release_is_condemned_when_a_host_in_mid_step_fails_on_it() {
+fn late_failure_quarantines_a_superseded_release() {
     let mut lab = Lab::serving(2);
     let old = lab.staged("b");
     lab.wave(&[1]);
@@ -61,14 +61,14 @@ fn a_superseded_release_is_condemned_when_a_host_in_mid_step_fails_on_it() {
     assert_eq!(lab.outcome(old), Some(&Outcome::Superseded { by: new }));
     lab.fails(1);
     assert!(lab.service().quarantine.contains_key(&id("b")));
-    assert_eq!(lab.rollout(new).phase, RolloutPhase::Rolling, "the new one goes on");
+    assert_eq!(lab.rollout(new).phase, RolloutPhase::Rolling, "the newer rollout continues");
     lab.reverts(1);
     lab.finishes();
     assert_eq!(lab.outcome(new), Some(&Outcome::Completed));
 }
 
 #[test]
-fn a_push_that_waits_with_a_release_that_fails_meanwhile_fails_too() {
+fn queued_push_of_a_failed_release_fails() {
     let mut lab = Lab::serving(2);
     let first = lab.staged("b");
     lab.wave(&[1]);
@@ -83,7 +83,7 @@ fn a_push_that_waits_with_a_release_that_fails_meanwhile_fails_too() {
 }
 
 #[test]
-fn what_completed_last_is_not_condemned_by_one_host() {
+fn last_completed_release_is_not_quarantined() {
     let mut lab = Lab::serving(1);
     lab.enrol(2);
     let rollout = lab.staged("a");
@@ -98,7 +98,7 @@ fn what_completed_last_is_not_condemned_by_one_host() {
 }
 
 #[test]
-fn a_joiner_does_not_get_it() {
+fn joiner_never_gets_a_quarantined_release() {
     let (mut lab, _) = quarantined();
     lab.enrol(3);
     lab.stages("b");
@@ -108,7 +108,7 @@ fn a_joiner_does_not_get_it() {
 }
 
 #[test]
-fn a_host_on_it_may_not_go_back_to_it() {
+fn quarantined_release_is_not_a_fallback() {
     let mut lab = Lab::serving(3);
     lab.staged("b");
     lab.wave(&[1]);
@@ -127,7 +127,7 @@ fn a_host_on_it_may_not_go_back_to_it() {
 }
 
 #[test]
-fn a_new_push_of_a_release_fails_with_the_old_one() {
+fn repeated_push_fails_with_the_original() {
     for staged in [false, true] {
         let mut lab = Lab::serving(3);
         lab.staged("b");
@@ -147,7 +147,7 @@ fn a_new_push_of_a_release_fails_with_the_old_one() {
 }
 
 #[test]
-fn a_new_push_that_has_touched_nothing_ends_when_its_release_fails_in_the_old_one() {
+fn unstarted_repeated_push_fails_without_rollback() {
     let mut lab = Lab::serving(3);
     lab.staged("b");
     lab.wave(&[1]);

@@ -3,19 +3,19 @@
 use super::*;
 
 #[test]
-fn pushes_are_checked_where_they_enter() {
+fn push_to_an_unknown_service_is_refused() {
     let mut lab = Lab { fleet: Fleet::default(), sequence: 0 };
     assert_refused(&lab.push("a"), "unknown service");
     lab.enrol(1);
     lab.terminate(1);
     assert_refused(&lab.push("a"), "unknown service");
     let asks = Act::Ask { service: "wbe".parse().unwrap(), by: by("because"), request: Request::Pause };
-    let Reply::Refused(refusal) = lab.apply(asks) else { panic!("there is no such service") };
+    let Reply::Refused(refusal) = lab.apply(asks) else { panic!("expected a refusal") };
     assert_eq!(refusal.to_string(), "no host declares service wbe; declared are: web");
 }
 
 #[test]
-fn pushing_what_is_on_its_way_joins_it() {
+fn repeated_push_joins_its_rollout() {
     let mut lab = Lab::serving(2);
     let done = lab.service().rollouts.keys().copied().next_back().unwrap();
     assert_eq!(lab.push("a"), Reply::Joined(done), "completed");
@@ -28,7 +28,7 @@ fn pushing_what_is_on_its_way_joins_it() {
 }
 
 #[test]
-fn the_same_release_from_another_source_is_the_same() {
+fn release_identity_ignores_the_source() {
     let mut lab = Lab::serving(1);
     let active = lab.pushed("b");
     let moved = Release { source: "/elsewhere/b".into(), ..release("b") };
@@ -44,7 +44,7 @@ fn the_same_release_from_another_source_is_the_same() {
 }
 
 #[test]
-fn where_a_release_comes_from_is_kept_with_the_rollout_that_its_push_began() {
+fn rollout_keeps_the_provenance_of_its_first_push() {
     let mut lab = Lab::serving(1);
     let provenance_of = |rev: &str| Provenance { git_rev: rev.into(), ..Provenance::default() };
     let push = |rev| Request::Push {
@@ -53,14 +53,14 @@ fn where_a_release_comes_from_is_kept_with_the_rollout_that_its_push_began() {
         provenance: provenance_of(rev),
         options: Default::default(),
     };
-    let Reply::Accepted(active) = lab.ask(push("1a2b")) else { panic!("it was not begun") };
+    let Reply::Accepted(active) = lab.ask(push("1a2b")) else { panic!("not accepted") };
     assert_eq!(lab.rollout(active).provenance, provenance_of("1a2b"));
     assert_eq!(lab.ask(push("3c4d")), Reply::Joined(active));
-    assert_eq!(lab.rollout(active).provenance, provenance_of("1a2b"), "who joins adds nothing");
+    assert_eq!(lab.rollout(active).provenance, provenance_of("1a2b"), "unchanged by the second push");
 }
 
 #[test]
-fn a_completed_release_is_pushed_again_when_a_host_is_not_on_it() {
+fn completed_release_is_pushed_to_lagging_hosts() {
     let mut lab = Lab::serving(1);
     lab.enrol(2);
     let rollout = lab.pushed("a");
@@ -68,7 +68,7 @@ fn a_completed_release_is_pushed_again_when_a_host_is_not_on_it() {
 }
 
 #[test]
-fn a_successor_drops_a_host_that_was_excluded_or_drained_since_its_push() {
+fn successor_drops_excluded_and_drained_hosts() {
     for out in [Request::Exclude { host: h(1) }, Request::Drain { host: h(1) }] {
         for (mut lab, expected) in
             [(Lab::serving(2), PartState::Changed), (Lab::newest(2), PartState::Dropped)]
@@ -87,14 +87,14 @@ fn a_successor_drops_a_host_that_was_excluded_or_drained_since_its_push() {
 }
 
 #[test]
-fn a_pause_holds_the_successor_too() {
+fn pause_holds_the_successor_too() {
     let mut lab = Lab::serving(2);
     let old = lab.staged("b");
     lab.wave(&[1, 2]);
     assert_eq!(lab.ask(Request::Pause), Reply::Done);
     let new = lab.pushed("c");
     lab.stages("c");
-    assert_no(&lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "busy");
+    assert_step_refused(&lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "busy");
     assert_eq!(lab.active(), old);
     assert_eq!(lab.ask(Request::Resume), Reply::Done);
     assert_eq!(lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
@@ -102,7 +102,7 @@ fn a_pause_holds_the_successor_too() {
 }
 
 #[test]
-fn the_newer_push_takes_over_once_it_is_staged_everywhere() {
+fn newer_push_supersedes_once_fully_staged() {
     let mut lab = Lab::serving(3);
     let old = lab.staged("b");
     lab.wave(&[1, 2, 3]);
@@ -112,13 +112,13 @@ fn the_newer_push_takes_over_once_it_is_staged_everywhere() {
     lab.begins(2);
     let new = lab.pushed("c");
     assert_eq!(lab.rollout(new).phase, RolloutPhase::Staging);
-    assert_no(&lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "not staged");
+    assert_step_refused(&lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), "not staged");
     assert_eq!(lab.active(), old, "the old one goes on meanwhile");
     lab.stages("c");
     assert_eq!(lab.step(Step::EndStaging { rollout: new, dropped: Vec::new() }), Ok(()));
     assert_eq!(lab.outcome(old), Some(&Outcome::Superseded { by: new }));
     assert_eq!(lab.outcome(old).unwrap().exit_code(), 4);
-    assert_no(&lab.step(Step::Grant { rollout: old, host: h(3) }), "no rollout");
+    assert_step_refused(&lab.step(Step::Grant { rollout: old, host: h(3) }), "no rollout");
     lab.changes(2);
     assert_eq!(lab.here(2).current_id(), Some(&id("b")), "a host in mid-step finishes");
     lab.finishes();
@@ -126,7 +126,7 @@ fn the_newer_push_takes_over_once_it_is_staged_everywhere() {
 }
 
 #[test]
-fn what_the_old_rollout_changed_since_the_push_is_looked_up_again() {
+fn successor_recomputes_parts_on_takeover() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -142,7 +142,7 @@ fn what_the_old_rollout_changed_since_the_push_is_looked_up_again() {
 }
 
 #[test]
-fn an_unbegun_grant_does_not_outlive_its_rollout() {
+fn superseding_revokes_unstarted_grants() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -152,7 +152,7 @@ fn an_unbegun_grant_does_not_outlive_its_rollout() {
 }
 
 #[test]
-fn the_queue_has_one_place_for_the_newest() {
+fn queue_keeps_only_the_newest_push() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -163,7 +163,7 @@ fn the_queue_has_one_place_for_the_newest() {
 }
 
 #[test]
-fn a_push_waits_while_it_may_not_take_over() {
+fn push_queues_behind_migration_or_rollback() {
     type Prepare = fn(&mut Lab);
     let table: &[(&str, Prepare)] = &[
         ("migrating", |lab| {
@@ -187,12 +187,12 @@ fn a_push_waits_while_it_may_not_take_over() {
         let next = lab.pushed("c");
         assert_eq!(lab.rollout(next).phase, RolloutPhase::Queued, "{what}");
         lab.stages("c");
-        assert_no(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "outdated");
+        assert_step_refused(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "outdated");
     }
 }
 
 #[test]
-fn it_stages_as_soon_as_it_may_and_has_its_turn_when_the_other_ends() {
+fn queued_push_stages_early_and_runs_next() {
     let mut lab = Lab::serving(2);
     let first = lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
@@ -204,12 +204,12 @@ fn it_stages_as_soon_as_it_may_and_has_its_turn_when_the_other_ends() {
     lab.enrol(3);
     lab.finishes();
     assert_eq!((lab.active(), lab.service().next), (next, None));
-    assert!(lab.rollout(next).parts.contains_key(&h(3)), "who has joined meanwhile takes part");
-    assert_eq!(lab.rollout(next).before, Some(release("m1")), "what it found is looked up again");
+    assert!(lab.rollout(next).parts.contains_key(&h(3)), "the new host takes part");
+    assert_eq!(lab.rollout(next).before, Some(release("m1")), "`before` is recomputed");
 }
 
 #[test]
-fn a_push_behind_a_roll_back_waits_again() {
+fn rollback_requeues_a_staging_push() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1]);
@@ -225,7 +225,7 @@ fn a_push_behind_a_roll_back_waits_again() {
 }
 
 #[test]
-fn a_push_that_stages_again_has_the_whole_deadline() {
+fn restaging_resets_the_deadline() {
     for promoted in [false, true] {
         let mut lab = Lab::serving(2);
         let migrating = lab.staged("m1");
@@ -245,7 +245,7 @@ fn a_push_that_stages_again_has_the_whole_deadline() {
 }
 
 #[test]
-fn a_push_that_cannot_be_staged_behind_another_is_halted_and_resumed_there() {
+fn queued_push_can_be_halted_and_resumed() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -260,7 +260,7 @@ fn a_push_that_cannot_be_staged_behind_another_is_halted_and_resumed_there() {
 }
 
 #[test]
-fn an_abort_takes_back_what_a_superseded_first_rollout_left() {
+fn abort_reverts_a_superseded_first_rollout() {
     let mut lab = Lab::bare(2);
     lab.staged("a");
     lab.wave(&[1]);
@@ -274,7 +274,7 @@ fn an_abort_takes_back_what_a_superseded_first_rollout_left() {
 }
 
 #[test]
-fn what_stages_already_does_not_take_over_while_a_migration_may_run() {
+fn staged_push_does_not_supersede_a_migration() {
     let mut lab = Lab::serving(2);
     let migrating = lab.pushed("m1");
     let next = lab.pushed("c");
@@ -282,14 +282,14 @@ fn what_stages_already_does_not_take_over_while_a_migration_may_run() {
     lab.stages("c");
     lab.step(Step::EndStaging { rollout: migrating, dropped: Vec::new() }).unwrap();
     assert_eq!(lab.rollout(next).phase, RolloutPhase::Staging);
-    assert_no(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
+    assert_step_refused(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
     lab.grant_migration(1, "m1").unwrap();
-    assert_no(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
+    assert_step_refused(&lab.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "busy");
     assert_eq!(lab.active(), migrating);
 }
 
 #[test]
-fn resume_is_about_the_rollout_under_way_first() {
+fn resume_applies_to_the_active_rollout_first() {
     let mut lab = Lab::serving(2);
     let active = lab.staged("b");
     let next = lab.pushed("c");

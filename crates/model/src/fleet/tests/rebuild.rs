@@ -29,7 +29,7 @@ fn mid_rollout() -> Lab {
 }
 
 #[test]
-fn revisions_and_fences_are_newer_than_any_that_the_lost_majority_can_have_used() {
+fn revisions_and_fences_exceed_the_lost_clusters() {
     let mut lab = mid_rollout();
     let revision = lab.fleet.revision;
     let old = lab.fence(1);
@@ -60,7 +60,7 @@ fn revisions_and_fences_are_newer_than_any_that_the_lost_majority_can_have_used(
 }
 
 #[test]
-fn an_incarnation_that_was_seen_elsewhere_is_not_used_again() {
+fn known_incarnation_is_not_reused() {
     let mut lab = Lab::serving(3);
     let from =
         Predecessor { cluster: "c1-x".parse().unwrap(), last: Revision(9), host: h(1), by: by("again") };
@@ -71,11 +71,11 @@ fn an_incarnation_that_was_seen_elsewhere_is_not_used_again() {
         gone: BTreeSet::new(),
         at: WallTime(2000),
     });
-    assert!(Incarnation(7) < lab.fleet.incarnation && lab.fleet.incarnation.counter() == 8);
+    assert!(lab.fleet.incarnation > Incarnation(7) && lab.fleet.incarnation.counter() == 8);
 }
 
 #[test]
-fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_obeys_the_other_once_it_enrolled()
+fn rival_rebuilds_issue_distinct_fences()
  {
     let halves = [9, 7].map(|drawn| {
         let mut lab = Lab::serving(3);
@@ -118,7 +118,7 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
 }
 
 #[test]
-fn every_host_is_out_until_it_tells_otherwise_and_slots_stay_held() {
+fn availability_resets_and_slots_stay_held() {
     let mut lab = mid_rollout();
     rebuilt(&mut lab);
     for host in 1..=5 {
@@ -133,7 +133,7 @@ fn every_host_is_out_until_it_tells_otherwise_and_slots_stay_held() {
     assert_eq!(lab.here(3).availability, Availability::In);
     // h1 and h2 hold both slots, and h5 has not reported, so no other host may leave service.
     lab.ask(Request::Drain { host: h(3) });
-    assert_no(&lab.step(Step::Park { host: h(3) }), "no free slot");
+    assert_step_refused(&lab.step(Step::Park { host: h(3) }), "no free slot");
 
     // A host that had started its change continues from its local state.
     lab.moves(1, &[PhaseKind::Stopping]);
@@ -144,7 +144,7 @@ fn every_host_is_out_until_it_tells_otherwise_and_slots_stay_held() {
 }
 
 #[test]
-fn the_rollout_under_way_is_paused_until_an_operator_has_looked() {
+fn active_rollout_is_paused() {
     let mut lab = mid_rollout();
     let rollout = lab.active();
     rebuilt(&mut lab);
@@ -157,7 +157,7 @@ fn the_rollout_under_way_is_paused_until_an_operator_has_looked() {
     lab.ask(Request::Pause);
     rebuilt(&mut lab);
     let rollout = lab.active();
-    assert_eq!(lab.rollout(rollout).paused, Some(by("because")), "the word of whoever had paused it stays");
+    assert_eq!(lab.rollout(rollout).paused, Some(by("because")), "the earlier pause is kept");
 
     let mut lab = mid_rollout();
     rebuilt(&mut lab);
@@ -165,7 +165,7 @@ fn the_rollout_under_way_is_paused_until_an_operator_has_looked() {
 }
 
 #[test]
-fn a_migration_that_may_have_been_started_since_waits_for_an_operators_word() {
+fn possibly_started_migration_needs_a_verdict() {
     let mut lab = Lab::serving(3);
     let rollout = lab.staged("m2");
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Migrating);
@@ -183,7 +183,7 @@ fn a_migration_that_may_have_been_started_since_waits_for_an_operators_word() {
 }
 
 #[test]
-fn a_migration_that_was_known_to_be_over_stays_so_and_one_that_runs_is_told_of_by_its_host() {
+fn finished_and_running_migrations_keep_their_state() {
     let mut lab = Lab::serving(3);
     lab.completes("m1");
     lab.staged("m2");
@@ -196,7 +196,7 @@ fn a_migration_that_was_known_to_be_over_stays_so_and_one_that_runs_is_told_of_b
 }
 
 #[test]
-fn a_push_that_still_stages_meets_the_doubt_when_it_would_migrate() {
+fn staging_push_halts_at_its_migration() {
     let mut lab = Lab::serving(3);
     let rollout = lab.pushed("m2");
     rebuilt(&mut lab);
@@ -207,7 +207,7 @@ fn a_push_that_still_stages_meets_the_doubt_when_it_would_migrate() {
 }
 
 #[test]
-fn what_was_answered_before_is_answered_the_same_again() {
+fn cached_replies_survive_a_rebuild() {
     let mut lab = Lab::serving(3);
     let push = Command {
         proposer: "ci".into(),
@@ -230,7 +230,7 @@ fn what_was_answered_before_is_answered_the_same_again() {
 }
 
 #[test]
-fn a_state_without_predecessors_is_written_as_it_always_was() {
+fn predecessors_are_serialized_only_after_a_rebuild() {
     let mut lab = Lab::serving(1);
     assert!(!serde_json::to_string(&lab.fleet).unwrap().contains("predecessors"));
     rebuilt(&mut lab);
@@ -242,7 +242,7 @@ fn a_state_without_predecessors_is_written_as_it_always_was() {
 }
 
 #[test]
-fn a_host_whose_disk_is_gone_holds_nothing_and_its_name_may_be_given_to_another() {
+fn host_with_a_lost_disk_departs() {
     let mut lab = mid_rollout();
     let last = lab.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("all disks burned") };
@@ -258,7 +258,7 @@ fn a_host_whose_disk_is_gone_holds_nothing_and_its_name_may_be_given_to_another(
 }
 
 #[test]
-fn a_cluster_gives_way_only_while_nothing_was_rolled_out_in_it_and_nothing_is_asked_of_it_afterwards() {
+fn only_an_unused_cluster_gives_way() {
     let give_way = |why: &str| Act::GiveWay { to: "c1-x".parse().unwrap(), by: by(why) };
     let push = |lab: &mut Lab| {
         lab.ask(Request::Push {
@@ -279,7 +279,7 @@ fn a_cluster_gives_way_only_while_nothing_was_rolled_out_in_it_and_nothing_is_as
     assert_eq!(
         lab.apply(give_way("the same again")),
         Reply::Done,
-        "a recovery that was cut off is done again"
+        "an interrupted recovery can be repeated"
     );
     assert_refused(&push(&mut lab), "gives way");
     assert_refused(&lab.ask(Request::SetPolicy { policy: policy(2) }), "gives way");
@@ -289,7 +289,7 @@ fn a_cluster_gives_way_only_while_nothing_was_rolled_out_in_it_and_nothing_is_as
 }
 
 #[test]
-fn a_cluster_that_was_to_give_way_and_is_rebuilt_itself_takes_pushes_again() {
+fn rebuild_cancels_giving_way() {
     let mut lab = Lab::bare(3);
     assert_eq!(
         lab.apply(Act::GiveWay { to: "c1-x".parse().unwrap(), by: by("all disks burned") }),
@@ -306,7 +306,7 @@ fn a_cluster_that_was_to_give_way_and_is_rebuilt_itself_takes_pushes_again() {
 }
 
 #[test]
-fn a_release_that_was_given_up_may_have_been_pushed_and_migrated_again_since() {
+fn migration_of_an_aborted_push_becomes_unknown() {
     let mut lab = Lab::serving(3);
     lab.pushed("m2");
     lab.ask(Request::Abort { leave: false });
@@ -316,7 +316,7 @@ fn a_release_that_was_given_up_may_have_been_pushed_and_migrated_again_since() {
 }
 
 #[test]
-fn a_migration_lock_counts_as_used_so_that_its_holder_starts_nothing_without_a_record() {
+fn granted_migration_counts_as_started() {
     let mut lab = Lab::serving(3);
     lab.staged("m2");
     lab.grant_migration(2, "m2").unwrap();
@@ -327,7 +327,7 @@ fn a_migration_lock_counts_as_used_so_that_its_holder_starts_nothing_without_a_r
 }
 
 #[test]
-fn a_migration_that_only_its_host_knows_of_is_unknown_once_that_host_enrols_and_stays_as_an_operator_says() {
+fn migration_reported_at_enrolment_needs_a_verdict() {
     let mut lab = Lab::serving(3);
     let old = Fence { incarnation: lab.fleet.incarnation, revision: Revision(900) };
     let noted = |fence| Enrolment {
@@ -343,11 +343,11 @@ fn a_migration_that_only_its_host_knows_of_is_unknown_once_that_host_enrols_and_
     assert!(matches!(state(&lab), MigrationState::Unknown { host, .. } if host == h(2)));
     lab.ask(Request::ResolveMigration { release: id("m7"), verdict: Verdict::Retry });
     lab.apply(Act::Enrol(noted(old)));
-    assert_eq!(state(&lab), MigrationState::Never, "the operator has said how it is");
+    assert_eq!(state(&lab), MigrationState::Never, "the operator's verdict stands");
 }
 
 #[test]
-fn of_two_migrations_that_a_host_was_granted_after_what_was_rebuilt_from_the_first_is_unknown_as_well() {
+fn all_migrations_reported_at_enrolment_are_unknown() {
     let mut lab = Lab::serving(3);
     let granted = |revision| Fence { incarnation: Incarnation(1), revision: Revision(revision) };
     rebuilt(&mut lab);
@@ -365,7 +365,7 @@ fn of_two_migrations_that_a_host_was_granted_after_what_was_rebuilt_from_the_fir
 }
 
 #[test]
-fn a_host_that_gave_up_before_the_recovery_counts_as_out_until_it_says_how_it_is_now() {
+fn late_abandon_leaves_availability_unknown() {
     let mut lab = mid_rollout();
     let fence = lab.fence(1);
     rebuilt(&mut lab);

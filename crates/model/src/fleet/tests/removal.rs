@@ -79,7 +79,7 @@ fn declaring_the_service_again_cancels_the_deletion() {
 }
 
 #[test]
-fn a_report_ends_only_its_own_removal() {
+fn report_ends_only_its_own_removal() {
     let mut lab = Lab::newest(1);
     undeclare(&mut lab, 1);
     let requests = [(); 2].map(|()| {

@@ -4,7 +4,7 @@ use super::*;
 use crate::policy::MigratePer;
 
 #[test]
-fn what_a_host_says_that_it_runs_adds_it_to_no_sum_and_takes_it_from_none() {
+fn runs_report_changes_counting_only_without_releases() {
     let mut lab = Lab::bare(2);
     lab.report(1, Report::Runs { release: Some(release("z")) });
     assert!(!lab.here(1).counted, "it was never in service");
@@ -13,14 +13,14 @@ fn what_a_host_says_that_it_runs_adds_it_to_no_sum_and_takes_it_from_none() {
     lab.report(1, Report::Runs { release: Some(release("y")) });
     assert!(lab.here(1).counted, "it runs something");
     lab.report(1, Report::Runs { release: None });
-    assert!(!lab.here(1).counted, "nothing has completed yet that would be missed there");
+    assert!(!lab.here(1).counted, "no release has completed yet");
     let mut lab = Lab::serving(2);
     lab.report(1, Report::Runs { release: None });
-    assert!(lab.here(1).counted, "P1: what has completed is missed there");
+    assert!(lab.here(1).counted, "P1: h1 lacks the completed release");
 }
 
 #[test]
-fn who_has_nothing_to_come_back_to_after_its_maintenance_counts_as_out() {
+fn host_admitted_without_a_release_counts_as_out() {
     let mut lab = Lab::bare(2);
     lab.staged("a");
     lab.wave(&[1]);
@@ -29,28 +29,28 @@ fn who_has_nothing_to_come_back_to_after_its_maintenance_counts_as_out() {
     lab.parks(1);
     lab.ask(Request::Abort { leave: false });
     lab.ask(Request::Admit { host: h(1) });
-    assert_eq!(lab.here(1).change.as_ref().unwrap().to, None, "the first release is taken back everywhere");
+    assert_eq!(lab.here(1).change.as_ref().unwrap().to, None, "the first release is rolled back");
     lab.changes(1);
     assert_eq!((lab.here(1).current_id(), lab.here(1).availability), (None, Availability::Out));
     assert!(lab.here(1).counted, "P1");
 }
 
 #[test]
-fn what_is_known_already_is_not_told_again() {
+fn unchanged_availability_records_no_event() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1]);
     lab.grant(1).unwrap();
     lab.changes(1);
-    lab.falls_out(2, Cause::Release);
+    lab.report_out(2, Cause::Release);
     let before = lab.fleet.events.len();
     assert_eq!(lab.availability(1, Availability::In, Cause::Surroundings), Reply::Done);
-    assert_eq!(lab.falls_out(2, Cause::Release), Reply::Done);
+    assert_eq!(lab.report_out(2, Cause::Release), Reply::Done);
     assert_eq!(lab.fleet.events.len(), before);
 }
 
 #[test]
-fn troubles_of_staging_are_kept_up_to_a_limit() {
+fn staging_errors_are_bounded() {
     let mut lab = Lab::bare(1);
     for n in 10..30 {
         let release = id(&format!("r{n}"));
@@ -62,7 +62,7 @@ fn troubles_of_staging_are_kept_up_to_a_limit() {
 }
 
 #[test]
-fn a_roll_back_is_not_halted_for_a_host_that_is_set_back_again_and_again() {
+fn repeated_setbacks_do_not_halt_a_rollback() {
     let mut lab = Lab::serving(2);
     lab.staged("b");
     lab.wave(&[1]);
@@ -77,12 +77,12 @@ fn a_roll_back_is_not_halted_for_a_host_that_is_set_back_again_and_again() {
         let fence = lab.fence(1);
         lab.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
         lab.reverts(1);
-        assert_eq!(lab.rollout(rollback).phase, RolloutPhase::Rolling, "it has nothing better to do");
+        assert_eq!(lab.rollout(rollback).phase, RolloutPhase::Rolling, "the rollback keeps retrying");
     }
 }
 
 #[test]
-fn a_release_that_failed_on_a_host_is_no_fault_of_the_host_and_has_failed_there_for_this_rollout() {
+fn release_failure_is_final_and_not_a_setback() {
     let mut lab = Lab::serving_with(3, Policy { failure_tolerance: 1, ..policy(1) });
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -92,11 +92,11 @@ fn a_release_that_failed_on_a_host_is_no_fault_of_the_host_and_has_failed_there_
     lab.reverts(1);
     assert_eq!((lab.here(1).abandoned, lab.here(1).setbacks), (0, 0));
     lab.report(1, Report::Runs { release: Some(release("b")) });
-    assert_eq!(lab.part(rollout, 1), PartState::Failed, "somebody has started it there by hand");
+    assert_eq!(lab.part(rollout, 1), PartState::Failed, "a manual start does not clear the failure");
 }
 
 /// `h3` joined during the rollout of `m2`, and must roll back to `m1`, whose migration it never ran.
-fn back_to_what_a_host_never_had() -> (Lab, RolloutId) {
+fn rollback_with_unmigrated_joiner() -> (Lab, RolloutId) {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(3) });
     for name in ["m1", "m2"] {
         let rollout = lab.staged(name);
@@ -131,11 +131,11 @@ fn back_to_what_a_host_never_had() -> (Lab, RolloutId) {
 }
 
 #[test]
-fn a_roll_back_goes_on_without_a_host_whose_migration_ends_badly_in_it() {
+fn rollback_continues_after_a_host_migration_fails() {
     let unknown = MigrationEnd::Unknown { reason: "nobody saw".into() };
     let failed = MigrationEnd::Failed { reason: "exit code 3".into() };
     for end in [unknown, failed] {
-        let (mut lab, rollback) = back_to_what_a_host_never_had();
+        let (mut lab, rollback) = rollback_with_unmigrated_joiner();
         lab.migrates(3, "m1", end.clone());
         if matches!(end, MigrationEnd::Unknown { .. }) {
             assert!(matches!(lab.rollout(rollback).phase, RolloutPhase::Halted { .. }));
@@ -149,7 +149,7 @@ fn a_roll_back_goes_on_without_a_host_whose_migration_ends_badly_in_it() {
 }
 
 #[test]
-fn what_comes_late_about_the_release_before_is_not_held_against_the_next_one() {
+fn late_report_does_not_blame_the_next_release() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1]);

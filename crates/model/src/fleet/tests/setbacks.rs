@@ -12,7 +12,7 @@ fn cause_setback(lab: &mut Lab, host: u32) {
 }
 
 #[test]
-fn a_host_that_goes_back_again_and_again_halts_its_rollout_and_condemns_nothing() {
+fn repeated_setbacks_halt_without_quarantine() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -26,12 +26,12 @@ fn a_host_that_goes_back_again_and_again_halts_its_rollout_and_condemns_nothing(
     assert_eq!(why.to_string(), text);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Rolling, why });
     assert!(lab.service().quarantine.is_empty());
-    assert!(lab.grant(1).is_err(), "nothing begins in a rollout that is halted");
+    assert!(lab.grant(1).is_err(), "a halted rollout grants nothing");
     // An operator has fixed the host.
     assert_eq!(lab.ask(Request::Resume), Reply::Done);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
     cause_setback(&mut lab, 1);
-    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling, "it has as many tries as before");
+    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling, "resume resets the count");
     lab.grant(1).unwrap();
     lab.changes(1);
     assert_eq!(lab.here(1).setbacks, 0);
@@ -52,7 +52,7 @@ fn setbacks_count_within_one_rollout() {
 }
 
 #[test]
-fn what_waits_behind_a_rollout_and_is_replaced_forgives_no_setback() {
+fn replacing_a_queued_push_keeps_the_setback_count() {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -64,9 +64,9 @@ fn what_waits_behind_a_rollout_and_is_replaced_forgives_no_setback() {
 }
 
 #[test]
-fn a_restart_that_is_halted_for_a_host_fails_with_the_release_on_another() {
+fn release_failure_ends_a_halted_restart() {
     let mut lab = Lab::serving_with(2, policy(2));
-    let Reply::Accepted(restart) = lab.ask(Request::Restart) else { panic!("a restart") };
+    let Reply::Accepted(restart) = lab.ask(Request::Restart) else { panic!("not accepted") };
     lab.stages("a");
     lab.step(Step::EndStaging { rollout: restart, dropped: Vec::new() }).unwrap();
     lab.wave(&[1, 2]);
@@ -81,7 +81,7 @@ fn a_restart_that_is_halted_for_a_host_fails_with_the_release_on_another() {
 }
 
 #[test]
-fn a_host_that_goes_back_outside_of_rollouts_is_left_alone_for_a_while() {
+fn setbacks_outside_rollouts_increase_the_backoff() {
     let mut lab = Lab::serving(2);
     lab.ask(Request::Exclude { host: h(1) });
     lab.completes("b");
@@ -92,12 +92,12 @@ fn a_host_that_goes_back_outside_of_rollouts_is_left_alone_for_a_while() {
         let fence = lab.fence(1);
         lab.report(1, Report::Failed { fence, failure: failure(Cause::Surroundings) });
         lab.reverts(1);
-        assert_eq!(lab.here(1).abandoned, times, "the leader waits longer and longer");
+        assert_eq!(lab.here(1).abandoned, times, "the backoff grows");
     }
 }
 
 #[test]
-fn a_release_that_fails_while_its_rollout_is_halted_for_a_host_is_taken_back() {
+fn release_failure_rolls_back_a_halted_rollout() {
     let mut lab = Lab::serving_with(3, policy(2));
     let rollout = lab.staged("b");
     lab.wave(&[1]);

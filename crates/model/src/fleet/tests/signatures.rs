@@ -29,7 +29,7 @@ fn sign_via(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
 }
 
 #[test]
-fn a_signature_enters_neither_log_nor_state_below_its_level() {
+fn signatures_need_level_2() {
     let mut lab = Lab::serving(1);
     lab.pushed("b");
     for level in [1, 2] {
@@ -55,7 +55,7 @@ fn signatures_are_kept_once_and_only_for_releases_in_use() {
 }
 
 #[test]
-fn junk_of_one_caller_or_one_agent_displaces_only_itself() {
+fn signature_flood_evicts_only_its_sender() {
     let floods: [fn(u32) -> (u32, u32); 3] = [|_| (1, 9), |n| (n, 9), |n| (9, n)];
     for from in floods {
         let mut lab = pushed();
@@ -73,7 +73,7 @@ fn junk_of_one_caller_or_one_agent_displaces_only_itself() {
 }
 
 #[test]
-fn the_wait_for_signatures_outlasts_the_staging_deadline_and_many_unsigned_pushes() {
+fn signature_wait_has_no_staging_deadline() {
     let unsigned = "too few signatures: 1 of 2 people signed (ann)";
     for (reason, name, halts) in [(unsigned, "unsigned", false), ("no space", "staging", true)] {
         let mut lab = pushed();
@@ -90,7 +90,7 @@ fn the_wait_for_signatures_outlasts_the_staging_deadline_and_many_unsigned_pushe
         assert_eq!(
             plan.acts.iter().any(|act| matches!(act, Act::Plan { .. })),
             halts,
-            "no time has passed for it: {plan:?}"
+            "the staging timer stops while unsigned: {plan:?}"
         );
     }
 }

@@ -11,7 +11,7 @@ fn staging_ends_only_when_every_host_has_the_release() {
     let mut lab = Lab::serving(2);
     let rollout = lab.pushed("b");
     lab.report(1, Report::Staged { release: id("b") });
-    assert_no(&lab.step(ends(rollout, &[])), "not staged");
+    assert_step_refused(&lab.step(ends(rollout, &[])), "not staged");
     lab.report(2, Report::NotStaged { release: id("b"), reason: "no space".into() });
     assert_eq!(lab.here(2).stage_trouble[&id("b")], "no space");
     lab.report(2, Report::Staged { release: id("b") });
@@ -21,43 +21,43 @@ fn staging_ends_only_when_every_host_has_the_release() {
 }
 
 #[test]
-fn a_release_that_was_lost_again_is_not_staged() {
+fn lost_release_is_no_longer_staged() {
     let mut lab = Lab::serving(1);
     let rollout = lab.pushed("b");
     lab.report(1, Report::Staged { release: id("b") });
     lab.report(1, Report::NotStaged { release: id("b"), reason: "damaged".into() });
-    assert_no(&lab.step(ends(rollout, &[])), "not staged");
+    assert_step_refused(&lab.step(ends(rollout, &[])), "not staged");
 }
 
 #[test]
-fn only_hosts_whose_silence_is_a_fact_are_left_behind() {
+fn only_silent_hosts_can_be_dropped() {
     let mut lab = Lab::serving(3);
     let rollout = lab.pushed("b");
     lab.report(1, Report::Staged { release: id("b") });
     lab.report(2, Report::Staged { release: id("b") });
-    assert_no(&lab.step(ends(rollout, &[3])), "host not free");
+    assert_step_refused(&lab.step(ends(rollout, &[3])), "host not free");
     lab.silent(3);
     assert_eq!(lab.step(ends(rollout, &[3])), Ok(()));
     assert_eq!(lab.part(rollout, 3), PartState::Dropped);
 }
 
 #[test]
-fn somebody_must_be_left() {
+fn dropping_all_hosts_is_refused() {
     let mut lab = Lab::serving(1);
     let rollout = lab.pushed("b");
     lab.silent(1);
-    assert_no(&lab.step(ends(rollout, &[1])), "not now");
+    assert_step_refused(&lab.step(ends(rollout, &[1])), "not now");
 }
 
 #[test]
-fn a_release_with_a_migration_goes_on_to_migrating() {
+fn migration_follows_staging() {
     let mut lab = Lab::serving(1);
     let rollout = lab.staged("m1");
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Migrating);
 }
 
 #[test]
-fn a_halt_ends_with_resume_and_looks_again_who_is_there() {
+fn resume_resets_the_deadline_and_host_list() {
     let mut lab = Lab::serving(2);
     let rollout = lab.pushed("b");
     let why = Halt::NotStaged { hosts: vec![(h(2), "no space".into())] };
@@ -68,7 +68,7 @@ fn a_halt_ends_with_resume_and_looks_again_who_is_there() {
     lab.terminate(2);
     lab.enrol(3);
     assert_eq!(lab.ask(Request::Resume), Reply::Done);
-    assert_eq!(lab.rollout(rollout).elapsed(timer).as_secs(), 0, "the deadline counts anew");
+    assert_eq!(lab.rollout(rollout).elapsed(timer).as_secs(), 0, "the deadline restarts");
     let hosts: Vec<_> = lab.rollout(rollout).parts.keys().cloned().collect();
     assert_eq!(hosts, [h(1), h(3)]);
     lab.ask(Request::Abort { leave: false });
@@ -76,7 +76,7 @@ fn a_halt_ends_with_resume_and_looks_again_who_is_there() {
 }
 
 #[test]
-fn a_plan_for_another_revision_is_refused() {
+fn plan_for_another_revision_is_refused() {
     let mut lab = Lab::serving(1);
     let rollout = lab.pushed("b");
     let planned_at = lab.service().changed;
@@ -86,7 +86,7 @@ fn a_plan_for_another_revision_is_refused() {
 }
 
 #[test]
-fn a_refused_step_does_not_stop_those_after_it() {
+fn refused_step_does_not_stop_those_after_it() {
     let mut lab = Lab::serving(1);
     let rollout = lab.pushed("b");
     lab.stages("b");

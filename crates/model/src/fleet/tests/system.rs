@@ -113,7 +113,7 @@ fn keep(lab: &mut Lab, host: u32) {
 }
 
 #[test]
-fn requests_that_mix_up_services_and_the_system_are_refused() {
+fn service_and_system_requests_are_not_interchangeable() {
     let mut lab = staged(&["x"]);
     let downtime = Request::SetPolicy { policy: Policy { downtime: true, ..policy(1) } };
     for request in [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime] {
@@ -128,7 +128,7 @@ fn requests_that_mix_up_services_and_the_system_are_refused() {
 }
 
 #[test]
-fn a_fleet_below_level_3_records_nothing_of_systems() {
+fn fleet_below_level_3_records_nothing_of_systems() {
     let mut lab = Lab::serving(1);
     lab.apply(Act::RaiseLevel { level: 2 });
     for act in every_act(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
@@ -139,7 +139,7 @@ fn a_fleet_below_level_3_records_nothing_of_systems() {
 }
 
 #[test]
-fn the_level_waits_for_the_previous_system_or_an_operator() {
+fn level_waits_for_the_previous_system_or_an_operator() {
     let mut lab = staged(&["x"]);
     let raise = || Act::RaiseLevel { level: SUPPORTED_LEVEL + 1 };
     assert_eq!(granted(&mut lab), [1]);
@@ -165,34 +165,33 @@ fn each_system_of_an_index_has_its_own_canary() {
 }
 
 #[test]
-fn a_host_with_an_unchanged_system_takes_no_slot_of_a_service() {
+fn unchanged_system_takes_no_service_slot() {
     let mut lab = staged(&["old"]);
     assert_eq!(granted(&mut lab), [1]);
     assert_eq!(lab.here(1).change, None);
 }
 
 #[test]
-fn a_host_with_a_sick_service_goes_first() {
+fn host_with_an_unhealthy_service_goes_first() {
     let mut lab = staged(&["x", "x"]);
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
     assert_eq!(granted(&mut lab), [2]);
 }
 
 #[test]
-fn previews_play_through_a_system_change() {
+fn preview_simulates_a_system_change() {
     let mut lab = staged(&["x", "x", "x"]);
     assert_eq!(granted(&mut lab), [1]);
     for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
-        let ahead = planner::preview(&lab.fleet, &sightings(&lab), NOW, &service, &release(name), None)
-            .unwrap()
-            .ahead;
+        let preview = planner::preview(&lab.fleet, &sightings(&lab), NOW, &service, &release(name), None);
+        let ahead = preview.unwrap().ahead;
         assert_eq!(ahead.end, planner::preview::End::Over(Outcome::Completed), "{name}");
         assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
     }
 }
 
 #[test]
-fn a_voter_waits_until_the_others_are_a_majority() {
+fn voter_waits_until_the_others_are_a_majority() {
     let mut lab = staged(&["x", "x"]);
     for _ in 0..10 {
         let mut sightings = sightings(&lab);
@@ -208,7 +207,7 @@ fn a_voter_waits_until_the_others_are_a_majority() {
 }
 
 #[test]
-fn a_host_that_is_terminated_on_trial_halts_the_rollout() {
+fn termination_during_a_trial_halts_the_rollout() {
     let mut lab = staged(&["x", "x"]);
     assert_eq!(granted(&mut lab), [1]);
     let fence = lab.fence(1);
@@ -218,7 +217,7 @@ fn a_host_that_is_terminated_on_trial_halts_the_rollout() {
 }
 
 #[test]
-fn a_canary_that_is_lost_or_whose_service_fails_after_its_trial_halts_the_rollout() {
+fn canary_failure_after_its_trial_halts_the_rollout() {
     for is_lost in [true, false] {
         let mut lab = staged(&["x", "x"]);
         assert_eq!(granted(&mut lab), [1]);
@@ -226,14 +225,14 @@ fn a_canary_that_is_lost_or_whose_service_fails_after_its_trial_halts_the_rollou
         if is_lost {
             lab.terminate(1);
         } else {
-            lab.falls_out(1, Cause::Release);
+            lab.report_out(1, Cause::Release);
         }
         assert_halted(&lab);
     }
 }
 
 #[test]
-fn a_system_that_works_on_none_of_its_hosts_is_not_tolerated() {
+fn failure_on_all_hosts_ignores_the_tolerance() {
     let mut lab = staged(&["x", "old"]);
     lab.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
     assert_eq!(granted(&mut lab), [1]);
@@ -245,7 +244,7 @@ fn a_system_that_works_on_none_of_its_hosts_is_not_tolerated() {
 }
 
 #[test]
-fn a_delayed_report_does_not_undo_a_change() {
+fn delayed_report_does_not_undo_a_change() {
     let mut lab = staged(&["x"]);
     assert_eq!(granted(&mut lab), [1]);
     keep(&mut lab, 1);
@@ -253,7 +252,7 @@ fn a_delayed_report_does_not_undo_a_change() {
 }
 
 #[test]
-fn a_refusal_after_staging_halts_the_rollout() {
+fn refusal_after_staging_halts_the_rollout() {
     let mut lab = staged(&["x", "x"]);
     assert_eq!(granted(&mut lab), [1]);
     let verdicts = [(id("s"), Verdict::Refused("another processor".into()))].into();
@@ -263,7 +262,7 @@ fn a_refusal_after_staging_halts_the_rollout() {
 }
 
 #[test]
-fn a_service_that_never_started_is_retried_on_a_new_system() {
+fn service_that_never_started_is_retried_on_new_system() {
     for has_served in [false, true] {
         let mut lab = staged(&["x"]);
         assert_eq!(granted(&mut lab), [1]);
@@ -303,7 +302,7 @@ fn roll_index(lab: &mut Lab, name: &str, reason: &str) -> SystemAssignment {
 }
 
 #[test]
-fn only_a_rollback_undoes_later_releases_on_a_host_that_its_index_omits() {
+fn only_rollback_undoes_releases_on_omitted_hosts() {
     for (reason, undone) in [("roll back to partial: bad", vec![id("full")]), ("again", vec![])] {
         let mut lab = staged(&["x", "x"]);
         for name in ["full", "partial", "full"] {

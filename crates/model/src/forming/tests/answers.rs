@@ -22,7 +22,7 @@ fn answer(record: Record, question: Question) -> (Said, Record) {
 }
 
 #[test]
-fn an_agreement_is_stored_and_then_answered() {
+fn agreement_is_persisted_before_the_reply() {
     let mut h2 = former("h2", 2);
     let question = Question::Agree(roster(1, "h1 h2"));
     expect(
@@ -35,7 +35,7 @@ fn an_agreement_is_stored_and_then_answered() {
 }
 
 #[test]
-fn a_roster_is_refused_by_table() {
+fn unacceptable_rosters_are_refused() {
     let mut malformed = roster(3, "h1 h2 h3");
     Arc::make_mut(&mut malformed.seats)[1].voter = false;
     let mut stranger = roster(3, "h1 h3");
@@ -63,12 +63,12 @@ fn a_roster_is_refused_by_table() {
         let cluster = offered.cluster.clone();
         let (said, after) = answer(record.clone(), Question::Agree(offered));
         assert_eq!(said, Said::Refused { cluster, why }, "{what}");
-        assert_eq!(after, record, "{what} changed what was promised");
+        assert_eq!(after, record, "{what}: the record changed");
     }
 }
 
 #[test]
-fn a_roster_without_a_host_that_is_known_is_refused_with_that_host() {
+fn refusal_names_the_omitted_host() {
     let mut h2 = former("h2", 2);
     let _ = h2.handle(list("h1 h2 h3"), at(0));
     let _ = h2.handle(list("h2"), at(1));
@@ -80,7 +80,7 @@ fn a_roster_without_a_host_that_is_known_is_refused_with_that_host() {
 }
 
 #[test]
-fn a_roster_is_refused_by_a_host_that_knows_a_group() {
+fn roster_is_refused_by_a_host_that_knows_a_group() {
     let mut h2 = former("h2", 2);
     let _ = h2.handle(list("h1 h2 h3"), at(0));
     let _ = h2.handle(response_from("h3", Said::Group { cluster: cluster("c9") }), at(1));
@@ -92,7 +92,7 @@ fn a_roster_is_refused_by_a_host_that_knows_a_group() {
 }
 
 #[test]
-fn whoever_has_a_group_answers_every_question_with_it() {
+fn member_always_replies_with_its_cluster() {
     let roster = roster(1, "h1 h2");
     let group = Said::Group { cluster: roster.cluster.clone() };
     let member = FormingState::Member { cluster: roster.cluster.clone() };
@@ -106,7 +106,7 @@ fn whoever_has_a_group_answers_every_question_with_it() {
 }
 
 #[test]
-fn whoever_has_no_group_withdraws_and_remembers() {
+fn non_member_persists_its_withdrawal() {
     let asked = roster(3, "h1 h2");
     let said = Said::Withdrawn { cluster: asked.cluster.clone() };
     let table = [
@@ -122,7 +122,7 @@ fn whoever_has_no_group_withdraws_and_remembers() {
 }
 
 #[test]
-fn a_late_request_to_agree_finds_the_withdrawal_kept() {
+fn late_agree_after_withdrawal_is_refused() {
     let mut h2 = former("h2", 2);
     let late = roster(1, "h1 h2");
     let _ = h2.handle(request_from("h1", withdraw(&late)), at(0));
@@ -132,7 +132,7 @@ fn a_late_request_to_agree_finds_the_withdrawal_kept() {
 }
 
 #[test]
-fn a_host_speaks_for_its_own_state_directory_only() {
+fn roster_with_another_state_directory_is_refused() {
     let mut wiped = roster(3, "h1 h3");
     Arc::make_mut(&mut wiped.seats)[1].identity.host = id("h2");
     let mut h2 = former("h2", 2);
@@ -141,7 +141,7 @@ fn a_host_speaks_for_its_own_state_directory_only() {
 }
 
 #[test]
-fn a_group_binds_who_agreed_to_it_even_while_it_withdraws() {
+fn contact_initialises_an_agreed_or_withdrawn_host() {
     let offered = roster(3, "h1 h2 h3");
     let contact = Event::Contacted { cluster: offered.cluster.clone(), from: id("h1") };
     for record in [agreed(3, "h1 h2 h3"), withdrawn(3, "h1 h2 h3")] {
@@ -155,7 +155,7 @@ fn a_group_binds_who_agreed_to_it_even_while_it_withdraws() {
 }
 
 #[test]
-fn a_group_whose_word_comes_from_a_gone_host_binds_nobody() {
+fn contact_from_a_terminated_host_is_ignored() {
     let offered = roster(3, "h1 h2 h3");
     let mut h2 = former_with("h2", 3, agreed(3, "h1 h2 h3"));
     let ask = Ask { from: identity("h3"), gone: terminated("h1"), question: withdraw(&offered) };

@@ -9,7 +9,7 @@ fn without(names: &str, reason: &str) -> Event {
 }
 
 #[test]
-fn a_host_set_aside_is_not_waited_for() {
+fn excluded_host_is_not_awaited() {
     let mut h1 = former("h1", 3);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let _ = h1.handle(response_from("h2", no_group()), at(1));
@@ -28,14 +28,14 @@ fn a_host_set_aside_is_not_waited_for() {
 }
 
 #[test]
-fn a_host_set_aside_ends_the_roster_that_waits_for_it() {
+fn exclusion_withdraws_the_pending_roster() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Agreed(all)));
     expect(&mut h1, 0, without("h3", "gone"), "persist(withdrawn 1) ask(h2 withdraw?)");
 }
 
 #[test]
-fn a_host_that_was_set_aside_proposes_nothing_and_joins() {
+fn excluded_host_joins_without_proposing() {
     let mut h3 = former("h3", 1);
     let excluded = BTreeMap::from([(id("h3"), Gone::Excluded { reason: "slow".into() })]);
     let ask = Ask { from: identity("h1"), gone: excluded, question: Question::Group };
@@ -48,7 +48,7 @@ fn a_host_that_was_set_aside_proposes_nothing_and_joins() {
 }
 
 #[test]
-fn what_an_operator_may_not_do_is_refused_by_table() {
+fn invalid_bootstrap_requests_are_refused() {
     let mut member = former_with("h1", 3, standing(1, FormingState::Member { cluster: cluster("c9") }));
     expect(&mut member, 0, without("h2", "x"), "refuse(this host is already in cluster c9)");
     let mut h1 = former("h1", 3);

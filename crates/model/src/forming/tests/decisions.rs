@@ -6,7 +6,7 @@ const AGREED: fn(&Roster) -> Said = |roster| Said::Agreed { cluster: roster.clus
 const WITHDRAWN: fn(&Roster) -> Said = |roster| Said::Withdrawn { cluster: roster.cluster.clone() };
 
 #[test]
-fn one_host_alone_forms_at_its_first_list() {
+fn single_host_forms_once_listed() {
     let mut h1 = former("h1", 1);
     expect(&mut h1, 0, Event::DeadlinePassed, "");
     expect(&mut h1, 1, list(""), "");
@@ -20,7 +20,7 @@ fn one_host_alone_forms_at_its_first_list() {
 }
 
 #[test]
-fn the_oldest_proposes_once_all_have_answered_and_initialises_once_all_have_agreed() {
+fn oldest_host_proposes_then_initialises() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former("h1", 3);
     expect(&mut h1, 0, list("h1 h2"), "ask(h2 group?)");
@@ -33,7 +33,7 @@ fn the_oldest_proposes_once_all_have_answered_and_initialises_once_all_have_agre
 }
 
 #[test]
-fn a_younger_host_proposes_when_the_head_starts_of_all_older_ones_are_over() {
+fn younger_host_proposes_after_the_head_starts() {
     let mut h3 = former("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
     let _ = h3.handle(response_from("h1", no_group()), at(1));
@@ -43,46 +43,46 @@ fn a_younger_host_proposes_when_the_head_starts_of_all_older_ones_are_over() {
 }
 
 /// The recipients of the requests in `effects`.
-fn asked(effects: &[Effect]) -> Vec<&str> {
-    let mut asked = Vec::new();
+fn recipients(effects: &[Effect]) -> Vec<&str> {
+    let mut recipients = Vec::new();
     for effect in effects {
         if let Effect::Ask { to, .. } = effect {
-            asked.push(to.as_str());
+            recipients.push(to.as_str());
         }
     }
-    asked
+    recipients
 }
 
 #[test]
-fn of_many_hosts_the_oldest_asks_all_and_a_younger_one_a_few_old_ones() {
+fn only_the_oldest_host_polls_all_peers() {
     let names: Vec<String> = (1..=30).map(|number| format!("h{number}")).collect();
     let all = names.join(" ");
     let mut h1 = former("h1", 30);
-    assert_eq!(asked(&h1.handle(list(&all), at(0))).len(), 29);
+    assert_eq!(recipients(&h1.handle(list(&all), at(0))).len(), 29);
     let mut h30 = former("h30", 30);
-    assert_eq!(asked(&h30.handle(list(&all), at(0))), ["h1", "h2", "h3"]);
+    assert_eq!(recipients(&h30.handle(list(&all), at(0))), ["h1", "h2", "h3"]);
     let _ = h30.handle(response_from("h1", no_group()), at(1));
     let _ = h30.handle(response_from("h3", no_group()), at(1));
     // h2 does not respond, so h4 is polled as well.
-    assert_eq!(asked(&h30.handle(Event::DeadlinePassed, at(100))), ["h2", "h4"]);
+    assert_eq!(recipients(&h30.handle(Event::DeadlinePassed, at(100))), ["h2", "h4"]);
     let _ = h30.handle(response_from("h4", no_group()), at(101));
-    assert_eq!(asked(&h30.handle(Event::DeadlinePassed, at(200))), ["h2"]);
+    assert_eq!(recipients(&h30.handle(Event::DeadlinePassed, at(200))), ["h2"]);
 }
 
 #[test]
-fn a_younger_host_asks_everybody_when_the_older_ones_had_their_turns() {
+fn younger_host_polls_all_peers_after_a_delay() {
     let names: Vec<String> = (1..=30).map(|number| format!("h{number}")).collect();
     let mut h3 = former("h3", 30);
     let _ = h3.handle(list(&names.join(" ")), at(0));
     for older in ["h1", "h2", "h4"] {
         let _ = h3.handle(response_from(older, no_group()), at(1));
     }
-    assert!(asked(&h3.handle(Event::DeadlinePassed, at(79_999))).len() < 5);
-    assert!(asked(&h3.handle(Event::DeadlinePassed, at(80_099))).len() > 25);
+    assert!(recipients(&h3.handle(Event::DeadlinePassed, at(79_999))).len() < 5);
+    assert!(recipients(&h3.handle(Event::DeadlinePassed, at(80_099))).len() > 25);
 }
 
 #[test]
-fn a_younger_voter_initialises_when_the_head_start_is_over() {
+fn younger_voter_initialises_when_head_start_is_over() {
     let all = roster(1, "h1 h2 h3");
     let mut h2 = former_with("h2", 3, standing(1, FormingState::Agreed(all.clone())));
     expect(&mut h2, 0, Event::DeadlinePassed, "ask(h1 agree?) ask(h3 agree?)");
@@ -95,7 +95,7 @@ fn a_younger_voter_initialises_when_the_head_start_is_over() {
 }
 
 #[test]
-fn who_does_not_vote_waits_for_the_voters_and_joins() {
+fn non_voter_waits_then_joins() {
     let both = roster(1, "h1 h2");
     let group = Said::Group { cluster: both.cluster.clone() };
     let mut h2 = former_with("h2", 2, standing(1, FormingState::Agreed(both.clone())));
@@ -109,7 +109,7 @@ fn who_does_not_vote_waits_for_the_voters_and_joins() {
 }
 
 #[test]
-fn a_free_host_joins_the_first_group_it_hears_of_however_few_are_listed() {
+fn free_host_joins_an_existing_cluster() {
     let mut h2 = former("h2", 5);
     let _ = h2.handle(list("h1 h2"), at(0));
     let group = Said::Group { cluster: cluster("c9") };
@@ -125,7 +125,7 @@ fn a_free_host_joins_the_first_group_it_hears_of_however_few_are_listed() {
 }
 
 #[test]
-fn a_crash_loses_nothing_that_was_stored() {
+fn restart_resumes_from_the_stored_state() {
     let all = roster(1, "h1 h2 h3");
     let table = [
         (FormingState::Agreed(all.clone()), "ask(h2 agree?) ask(h3 agree?)"),
@@ -140,7 +140,7 @@ fn a_crash_loses_nothing_that_was_stored() {
 }
 
 #[test]
-fn an_initialising_that_fails_is_tried_again() {
+fn failed_initialisation_is_retried() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Initialising(all.clone())));
     let failed = || Event::InitialiseFailed { problem: "disk is full".into() };
@@ -153,7 +153,7 @@ fn an_initialising_that_fails_is_tried_again() {
 }
 
 #[test]
-fn a_refusal_withdraws_and_the_next_roster_has_the_host_left_out() {
+fn next_roster_includes_the_omitted_host() {
     let two = roster(1, "h1 h2");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(two.clone())));
     let why = Refusal::LeavesOut(vec![listing("h3")]);
@@ -168,7 +168,7 @@ fn a_refusal_withdraws_and_the_next_roster_has_the_host_left_out() {
 }
 
 #[test]
-fn an_agreement_ends_only_when_all_that_are_not_gone_have_withdrawn() {
+fn agreement_ends_when_all_live_hosts_withdraw() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
@@ -177,7 +177,7 @@ fn an_agreement_ends_only_when_all_that_are_not_gone_have_withdrawn() {
 }
 
 #[test]
-fn a_withdrawal_counts_only_from_who_knows_all_that_are_gone() {
+fn withdrawal_counts_only_if_peer_knows_all_departures() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     // h2 withdraws both before and after h1 learns that h3 is gone. Neither counts until h2 also knows.
@@ -191,7 +191,7 @@ fn a_withdrawal_counts_only_from_who_knows_all_that_are_gone() {
 }
 
 #[test]
-fn a_terminated_host_of_the_roster_ends_it() {
+fn termination_withdraws_the_roster() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(all)));
     expect(&mut h1, 0, list("-h3"), "persist(withdrawn 1) ask(h2 withdraw?)");
@@ -200,7 +200,7 @@ fn a_terminated_host_of_the_roster_ends_it() {
 }
 
 #[test]
-fn a_host_with_another_group_ends_a_roster_and_is_joined() {
+fn existing_cluster_replaces_a_pending_roster() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Agreed(all.clone())));
     let other = Said::Group { cluster: cluster("c9") };
@@ -226,7 +226,7 @@ fn late_and_foreign_answers_change_nothing() {
 }
 
 #[test]
-fn no_host_becomes_a_member_of_another_group_than_the_one_it_began() {
+fn initialised_event_for_another_cluster_is_refused() {
     let all = roster(1, "h1 h2 h3");
     let mine = all.cluster.clone();
     let other = cluster("c9");
@@ -246,18 +246,18 @@ fn no_host_becomes_a_member_of_another_group_than_the_one_it_began() {
 }
 
 #[test]
-fn a_state_directory_is_named_by_the_same_text_that_it_is_read_from() {
+fn state_uuid_round_trips_through_json() {
     let text = serde_json::to_string(&identity("h7").state).unwrap();
     assert_eq!(text, r#""00000000-0000-0000-0000-000000000007""#);
     assert_eq!(serde_json::from_str::<StateUuid>(&text).unwrap(), identity("h7").state);
 }
 
 #[test]
-fn a_host_that_joins_is_bound_by_the_group_it_was_told_of_and_by_no_other() {
+fn joining_host_accepts_only_its_target_cluster() {
     let mut h3 = former("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
-    let told = response_from("h2", Said::Group { cluster: cluster("c1") });
-    let effects = short(&h3.handle(told, at(1)));
+    let response = response_from("h2", Said::Group { cluster: cluster("c1") });
+    let effects = short(&h3.handle(response, at(1)));
     assert!(effects.contains("join(c1)"), "{effects}");
     let contact = |name: &str| Event::Contacted { cluster: cluster(name), from: id("h1") };
     let effects = short(&h3.handle(contact("c9"), at(2)));

@@ -10,7 +10,7 @@ fn assert_holds(former: &Former, expected: &[&str]) {
 }
 
 #[test]
-fn a_host_alone_says_how_many_it_waits_for() {
+fn hold_shows_listed_and_expected_counts() {
     let mut h1 = former("h1", 3);
     assert_holds(&h1, &["the inventory has not listed this host", "0 of 3 hosts are listed"]);
     let _ = h1.handle(list("h1 h2"), at(0));
@@ -18,7 +18,7 @@ fn a_host_alone_says_how_many_it_waits_for() {
 }
 
 #[test]
-fn a_silent_host_is_named_since_it_was_first_asked() {
+fn silent_host_hold_dates_from_the_first_request() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(7));
     let _ = h1.handle(Event::DeadlinePassed, at(900));
@@ -33,7 +33,7 @@ fn a_silent_host_is_named_since_it_was_first_asked() {
 }
 
 #[test]
-fn two_hosts_of_one_name_are_both_named() {
+fn duplicate_host_name_is_reported() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let other = Identity { host: id("h2"), state: StateUuid(99) };
@@ -57,7 +57,7 @@ fn two_hosts_of_one_name_are_both_named() {
 }
 
 #[test]
-fn an_agreement_of_another_state_directory_does_not_count() {
+fn agreement_of_another_state_directory_does_not_count() {
     let both = roster(1, "h1 h2");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(both.clone())));
     let wiped = Identity { host: id("h2"), state: StateUuid(99) };
@@ -68,7 +68,7 @@ fn an_agreement_of_another_state_directory_does_not_count() {
 }
 
 #[test]
-fn a_wrong_host_behind_an_address_is_named() {
+fn wrong_host_at_an_address_is_reported() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
     let answer = Answer { from: identity("h3"), gone: BTreeMap::new(), said: no_group() };
@@ -77,7 +77,7 @@ fn a_wrong_host_behind_an_address_is_named() {
 }
 
 #[test]
-fn a_host_listed_twice_holds_until_it_is_listed_once() {
+fn host_listed_twice_holds_until_it_is_listed_once() {
     let mut h1 = former("h1", 2);
     let twice = Listing { address: ([10, 0, 0, 9], 7000).into(), ..listing("h2") };
     let _ = h1.handle(Event::Listed(vec![listing("h1"), listing("h2"), twice]), at(0));
@@ -88,7 +88,7 @@ fn a_host_listed_twice_holds_until_it_is_listed_once() {
 }
 
 #[test]
-fn copies_of_a_state_directory_are_named() {
+fn cloned_state_directory_is_reported() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
     let copy = Identity { host: id("h2"), state: StateUuid(1) };
@@ -99,7 +99,7 @@ fn copies_of_a_state_directory_are_named() {
 }
 
 #[test]
-fn two_groups_are_named_and_none_is_joined() {
+fn two_clusters_are_reported_and_neither_is_joined() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let _ = h1.handle(response_from("h2", Said::Group { cluster: cluster("c8") }), at(1));
@@ -109,7 +109,7 @@ fn two_groups_are_named_and_none_is_joined() {
 }
 
 #[test]
-fn a_host_bound_elsewhere_and_a_refusal_are_named() {
+fn other_agreements_and_refusals_are_reported() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
     let _ = h1.handle(response_from("h2", Said::NoGroup { round: 1, agreed: Some(cluster("c7")) }), at(1));
@@ -130,7 +130,7 @@ fn a_host_bound_elsewhere_and_a_refusal_are_named() {
 }
 
 #[test]
-fn an_uuid_is_read_as_it_is_written() {
+fn state_uuid_parses_and_displays() {
     let text = "0123abcd-4567-89ef-0123-456789abcdef";
     assert_eq!(text.parse::<StateUuid>().unwrap().to_string(), text);
     for bad in ["", "0123abcd", "0123abcd-4567-89ef-0123-456789abcdeg", "+123abcd456789ef0123456789abcdef"] {

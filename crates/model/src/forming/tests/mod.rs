@@ -3,10 +3,10 @@
 mod answers;
 mod bootstrap;
 mod decisions;
-mod disorder;
+mod random_faults;
 mod holds;
-mod later;
-mod many;
+mod silent_hosts;
+mod large_fleets;
 mod rosters;
 mod world;
 

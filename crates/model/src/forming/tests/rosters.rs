@@ -3,19 +3,19 @@
 use super::*;
 
 #[test]
-fn a_roster_that_breaks_a_rule_is_none_by_table() {
+fn malformed_rosters_are_rejected() {
     type Break = fn(&mut Vec<Seat>);
     let table: [(&str, Break, Malformed); 6] = [
-        ("nobody is in it", |seats| seats.clear(), Malformed::Empty),
+        ("empty", |seats| seats.clear(), Malformed::Empty),
         ("not in launch order", |seats| seats.swap(1, 2), Malformed::Order),
-        ("one is in it twice", |seats| seats[2] = seats[1].clone(), Malformed::Order),
+        ("duplicate host", |seats| seats[2] = seats[1].clone(), Malformed::Order),
         (
-            "one is in it twice, and not in launch order",
+            "duplicate host, out of order",
             |seats| seats[2] = seats[0].clone(),
             Malformed::Order,
         ),
         ("one state directory", |seats| seats[2].identity.state = StateUuid(1), Malformed::SharedState),
-        ("a voter too few", |seats| seats[1].voter = false, Malformed::Voters),
+        ("missing voter", |seats| seats[1].voter = false, Malformed::Voters),
     ];
     let whole = roster(1, "h1 h2 h3");
     assert_eq!(whole.check(), Ok(()));
@@ -28,14 +28,14 @@ fn a_roster_that_breaks_a_rule_is_none_by_table() {
 }
 
 #[test]
-fn a_host_that_a_roster_does_not_name_says_who_it_is() {
+fn not_named_refusal_shows_the_identity() {
     let why = Refusal::NotNamed { identity: identity("h2") };
     let text = "it is h2 (state 00000000-0000-0000-0000-000000000002), which is not on the member list";
     assert_eq!(why.to_string(), text);
 }
 
 #[test]
-fn all_voters_but_the_oldest_give_it_one_head_start_whatever_their_age() {
+fn younger_voters_wait_one_head_start() {
     let all = roster(1, "h1 h2 h3");
     let mut h3 = former_with("h3", 3, standing(1, FormingState::Agreed(all.clone())));
     for (other, now) in [("h1", 1), ("h2", 2)] {
@@ -47,7 +47,7 @@ fn all_voters_but_the_oldest_give_it_one_head_start_whatever_their_age() {
 }
 
 #[test]
-fn who_has_withdrawn_is_not_asked_to_do_so_again() {
+fn withdrawn_peer_is_not_asked_again() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     let withdrawn = Said::Withdrawn { cluster: all.cluster };
@@ -56,7 +56,7 @@ fn who_has_withdrawn_is_not_asked_to_do_so_again() {
 }
 
 #[test]
-fn a_member_stays_what_it_is() {
+fn member_ignores_forming_events() {
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Member { cluster: cluster("c1") }));
     let before = h1.clone();
     for now in [0, 100, 10_000] {
@@ -68,7 +68,7 @@ fn a_member_stays_what_it_is() {
 }
 
 #[test]
-fn a_host_without_its_clock_asks_after_one_retry_and_keeps_what_it_heard() {
+fn timeless_resets_timers_and_keeps_responses() {
     let mut h2 = former("h2", 2);
     let _ = h2.handle(list("h1 h2 h3"), at(700));
     let _ = h2.handle(response_from("h1", no_group()), at(800));

@@ -43,9 +43,9 @@ struct FaultRates {
     /// The probability in percent of a crash before an effect.
     interrupted: usize,
     /// The probability in tenths that a message is duplicated.
-    doubled: usize,
+    duplicated: usize,
     /// For each pair of hosts, the probability in tenths that a message is delayed.
-    held_back: Vec<usize>,
+    delayed: Vec<usize>,
 }
 
 struct Node {
@@ -59,11 +59,11 @@ struct Node {
 pub(super) struct World {
     scenario: Scenario,
     nodes: Vec<Node>,
-    mail: Vec<Message>,
+    messages: Vec<Message>,
     rosters: BTreeMap<ClusterId, Roster>,
     now: u64,
     rng: u64,
-    disorder: FaultRates,
+    rates: FaultRates,
     faults_stopped: bool,
 }
 
@@ -79,19 +79,19 @@ impl World {
     pub(super) fn new(scenario: Scenario, seed: u64) -> Self {
         let rng = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         let nodes = Vec::new();
-        let mail = Vec::new();
+        let messages = Vec::new();
         let rosters = BTreeMap::new();
-        let disorder = FaultRates::default();
-        let mut world = Self { scenario, nodes, mail, rosters, now: 0, rng, disorder, faults_stopped: false };
-        world.disorder = FaultRates {
+        let rates = FaultRates::default();
+        let mut world = Self { scenario, nodes, messages, rosters, now: 0, rng, rates, faults_stopped: false };
+        world.rates = FaultRates {
             deliver: 5 + world.below(30),
             list: 1 + world.below(8),
             wake: 1 + world.below(10),
             crash: world.below(4),
             unlisted: (0..64).map(|_| [0, 3, 9][world.below(3)]).collect(),
             interrupted: world.below(10),
-            doubled: world.below(6),
-            held_back: (0..64).map(|_| [0, 5, 9][world.below(3)]).collect(),
+            duplicated: world.below(6),
+            delayed: (0..64).map(|_| [0, 5, 9][world.below(3)]).collect(),
         };
         for _ in 0..scenario.hosts {
             world.launch();
@@ -125,7 +125,7 @@ impl World {
     /// Runs `turns` steps with faults, then continues without faults until there is an outcome.
     pub(super) fn run(mut self, turns: usize) -> Result<End, String> {
         for _ in 0..turns {
-            self.disturb();
+            self.step_with_faults();
             self.check()?;
         }
         self.faults_stopped = true;
@@ -133,16 +133,16 @@ impl World {
             if let Some(end) = self.end() {
                 return Ok(end);
             }
-            self.quiet_turn();
+            self.step_without_faults();
             self.check()?;
         }
         let holds = self.nodes.iter().map(|n| (n.former.record().clone(), n.former.holds()));
         Err(format!("did not end: {:#?}", holds.collect::<Vec<_>>()))
     }
 
-    fn disturb(&mut self) {
+    fn step_with_faults(&mut self) {
         let node = self.below(self.nodes.len());
-        let FaultRates { deliver, list, wake, crash, .. } = self.disorder;
+        let FaultRates { deliver, list, wake, crash, .. } = self.rates;
         let choice = self.below(deliver + list + wake + crash + 3);
         if choice < deliver {
             self.deliver_any();
@@ -163,53 +163,53 @@ impl World {
         }
     }
 
-    fn quiet_turn(&mut self) {
+    fn step_without_faults(&mut self) {
         self.now += 20;
         for node in 0..self.nodes.len() {
             self.list(node);
             self.contact(node);
             self.wake(node);
         }
-        for mail in std::mem::take(&mut self.mail) {
-            self.deliver(mail);
+        for message in std::mem::take(&mut self.messages) {
+            self.deliver(message);
         }
     }
 
     fn deliver_any(&mut self) {
-        if self.mail.is_empty() {
+        if self.messages.is_empty() {
             return;
         }
-        let index = self.below(self.mail.len());
-        let from = self.mail[index].from;
-        let to = self.mail[index].to;
-        if self.below(10) < self.disorder.held_back[from * 8 + to] {
+        let index = self.below(self.messages.len());
+        let from = self.messages[index].from;
+        let to = self.messages[index].to;
+        if self.below(10) < self.rates.delayed[from * 8 + to] {
             return;
         }
-        if self.below(10) < self.disorder.doubled {
-            return self.deliver(self.mail[index].clone());
+        if self.below(10) < self.rates.duplicated {
+            return self.deliver(self.messages[index].clone());
         }
-        let mail = self.mail.swap_remove(index);
+        let message = self.messages.swap_remove(index);
         if self.below(10) > 0 {
-            self.deliver(mail);
+            self.deliver(message);
         }
     }
 
-    fn deliver(&mut self, mail: Message) {
-        let event = match mail.body {
+    fn deliver(&mut self, message: Message) {
+        let event = match message.body {
             Body::Ask(ask) => Event::Asked(ask),
-            Body::Answer(answer) => Event::Answered { to: id(&name(mail.from)), answer },
-            Body::Contact(cluster) => Event::Contacted { cluster, from: id(&name(mail.from)) },
+            Body::Answer(answer) => Event::Answered { to: id(&name(message.from)), answer },
+            Body::Contact(cluster) => Event::Contacted { cluster, from: id(&name(message.from)) },
             Body::Joined(cluster) => Event::Joined { cluster },
         };
-        self.handle(mail.to, event, Some(mail.from));
+        self.handle(message.to, event, Some(message.from));
     }
 
     fn list(&mut self, node: usize) {
         let whole = self.faults_stopped || !self.scenario.partial;
-        let unlisted = |world: &Self, other| world.disorder.unlisted[node * 8 + other];
-        let there: Vec<usize> =
+        let unlisted = |world: &Self, other| world.rates.unlisted[node * 8 + other];
+        let present: Vec<usize> =
             (0..self.nodes.len()).filter(|other| whole || self.below(10) >= unlisted(self, *other)).collect();
-        let listings = there
+        let listings = present
             .into_iter()
             .map(|other| Listing { terminated: self.nodes[other].terminated, ..listing(&name(other)) })
             .collect();
@@ -236,8 +236,8 @@ impl World {
         }
         let voters = roster.voters().map(|seat| number(seat.identity.host.as_str()) as usize - 1);
         let body = Body::Contact(roster.cluster.clone());
-        let mail = voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
-        self.mail.extend(mail.collect::<Vec<_>>());
+        let messages = voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
+        self.messages.extend(messages.collect::<Vec<_>>());
     }
 
     fn handle(&mut self, node: usize, event: Event, asker: Option<usize>) {
@@ -246,7 +246,7 @@ impl World {
         }
         let effects = self.nodes[node].former.handle(event, at(self.now));
         for effect in effects {
-            if !self.faults_stopped && self.below(100) < self.disorder.interrupted {
+            if !self.faults_stopped && self.below(100) < self.rates.interrupted {
                 return self.crash(node);
             }
             self.perform(node, effect, asker);
@@ -257,12 +257,12 @@ impl World {
         match effect {
             Effect::Persist(record) => self.nodes[node].stored = record,
             Effect::Reply(answer) => {
-                let to = asker.expect("only a question is replied to");
-                self.mail.push(Message { from: node, to, body: Body::Answer(answer) });
+                let to = asker.expect("a reply should follow a request");
+                self.messages.push(Message { from: node, to, body: Body::Answer(answer) });
             }
             Effect::Ask { to, ask, .. } => {
                 let to = number(to.as_str()) as usize - 1;
-                self.mail.push(Message { from: node, to, body: Body::Ask(ask) });
+                self.messages.push(Message { from: node, to, body: Body::Ask(ask) });
             }
             Effect::Initialise(roster) => {
                 let cluster = roster.cluster.clone();
@@ -277,7 +277,7 @@ impl World {
             }
             Effect::Join { cluster, via } if self.is_alive(&cluster) => {
                 let member = via.keys().map(|host| number(host.as_str()) as usize - 1).next().unwrap();
-                self.mail.push(Message { from: member, to: node, body: Body::Joined(cluster) });
+                self.messages.push(Message { from: member, to: node, body: Body::Joined(cluster) });
             }
             Effect::Join { .. } | Effect::Refuse(_) => {}
         }
@@ -291,8 +291,8 @@ impl World {
     fn is_alive(&self, cluster: &ClusterId) -> bool {
         let Some(roster) = self.rosters.get(cluster) else { return false };
         let voter = |seat: &Seat| &self.nodes[number(seat.identity.host.as_str()) as usize - 1];
-        let there = roster.voters().filter(|seat| self.serves(voter(seat), cluster)).count();
-        there > roster.voters().count() / 2
+        let present = roster.voters().filter(|seat| self.serves(voter(seat), cluster)).count();
+        present > roster.voters().count() / 2
     }
 
     /// Checks the invariant that live hosts never belong to two different clusters.

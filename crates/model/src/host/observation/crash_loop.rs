@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn three_restarts_in_five_minutes_are_a_loop_until_it_has_run_for_a_minute() {
+    fn three_restarts_in_five_minutes_are_a_crash_loop() {
         assert!(!restarted_at(&[1, 2]).is_loop(at(3)));
         assert!(!restarted_at(&[1, 200, 400]).is_loop(at(401)));
         let mut restarts = restarted_at(&[1, 500, 510, 520]);

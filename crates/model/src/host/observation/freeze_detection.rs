@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_is_started_anew_knows_what_the_one_before_knew_of_freezes() {
+    fn restarted_agent_restores_the_freeze_state() {
         let now = Timestamp(1_000);
         let over = Timestamp(1_000) + LIMIT;
         let never = resumed(0);
@@ -261,18 +261,18 @@ mod tests {
         assert_eq!(never.attribute(Cause::Release, LIMIT, now), Cause::Release);
         assert!(
             once.in_grace_period(LIMIT, now) && !once.in_grace_period(LIMIT, over),
-            "it has its time, and no more"
+            "the grace period ends at the limit"
         );
         assert_eq!(once.attribute(Cause::Release, LIMIT, now), Cause::Surroundings);
         assert_eq!(once.attribute(Cause::Release, LIMIT, over), Cause::Release);
         assert!(!once.is_unstable_for(Duration::ZERO, over) && !once.needs_fast_polling());
-        assert!(!too_often.in_grace_period(LIMIT, now), "it has no time to get well any more");
+        assert!(!too_often.in_grace_period(LIMIT, now), "no grace period is left");
         assert_eq!(too_often.attribute(Cause::Release, LIMIT, over), Cause::Surroundings);
         assert!(too_often.is_unstable_for(LIMIT, over) && !too_often.is_unstable_for(LIMIT, now));
     }
 
     #[test]
-    fn that_it_was_too_often_is_written_down_and_what_comes_after_is_not() {
+    fn freezes_are_persisted_until_the_limit_is_exceeded() {
         let persists = |times| Freezes { times, length: Duration::ZERO }.should_persist();
         assert!(persists(1) && persists(MAX_EXTENSIONS + 1));
         assert!(!persists(MAX_EXTENSIONS + 2));

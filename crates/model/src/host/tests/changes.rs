@@ -11,7 +11,7 @@ fn settled(world: &World) -> bool {
 }
 
 #[test]
-fn a_change_leaves_drains_stops_starts_probes_joins_and_soaks_in_this_order() {
+fn change_runs_its_steps_in_order() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(
         world.change(Some("a"), Some("b")).run_until(secs(60), settled),
@@ -19,7 +19,7 @@ fn a_change_leaves_drains_stops_starts_probes_joins_and_soaks_in_this_order() {
         world.host.sighting(world.now)
     );
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
-    assert_eq!(world.next, Some("b".parse().unwrap()), "what can be verified while it leaves");
+    assert_eq!(world.next, Some("b".parse().unwrap()), "verified during the drain");
     assert_eq!(
         world.report_names(),
         [
@@ -33,16 +33,16 @@ fn a_change_leaves_drains_stops_starts_probes_joins_and_soaks_in_this_order() {
         ]
     );
     assert_eq!(world.host.ledger().serving, Some(release("b")));
-    assert_eq!(world.disk, *world.host.ledger(), "what it holds is on disk");
+    assert_eq!(world.disk, *world.host.ledger(), "the ledger is persisted");
     world.clear_history();
     world.run(secs(120));
-    assert_eq!(world.report_names(), [""; 0], "nothing more to say");
+    assert_eq!(world.report_names(), [""; 0], "no further reports");
     assert_eq!(world.acts, [""; 0]);
     assert_eq!(world.running(), Some("b"));
 }
 
 #[test]
-fn the_whole_change_takes_little_more_than_drain_start_join_and_soak() {
+fn change_adds_under_a_second_of_overhead() {
     let mut world = serving(HEADFUL, Some("a"));
     let began = world.now;
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
@@ -53,18 +53,18 @@ fn the_whole_change_takes_little_more_than_drain_start_join_and_soak() {
 }
 
 #[test]
-fn a_process_is_kept_running_only_once_it_has_soaked() {
+fn process_is_kept_running_only_once_it_has_soaked() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
     world.run(secs(1));
     world.exit_now();
     world.run(secs(3));
     assert_eq!(world.running(), Some("b"), "the keeper has started it again");
-    assert_eq!(world.acts.iter().filter(|act| act.starts_with("start")).count(), 1, "and not the agent");
+    assert_eq!(world.acts.iter().filter(|act| act.starts_with("start")).count(), 1, "the agent started it only once");
 }
 
 #[test]
-fn a_first_release_has_nothing_to_leave_or_stop() {
+fn first_release_has_nothing_to_leave_or_stop() {
     let mut world = serving(HEADFUL, None);
     assert!(world.change(None, Some("b")).run_until(secs(60), settled));
     assert_eq!(world.acts, ["start b", "join"]);
@@ -72,25 +72,25 @@ fn a_first_release_has_nothing_to_leave_or_stop() {
 }
 
 #[test]
-fn a_service_that_is_taken_away_drains_and_stops() {
+fn removed_service_drains_and_stops() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(world.change(Some("a"), None).run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
     world.crash();
     world.run(secs(30));
-    assert_eq!(world.running(), None, "it stays away");
+    assert_eq!(world.running(), None, "the service stays stopped");
 }
 
 #[test]
-fn a_restart_goes_the_same_way() {
+fn restart_runs_the_same_steps() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(world.change(Some("a"), Some("a")).run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
 }
 
 #[test]
-fn a_headless_service_neither_leaves_nor_joins() {
+fn headless_service_neither_leaves_nor_joins() {
     for setup in [HEADLESS, BARE] {
         let mut world = serving(setup, Some("a"));
         assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled), "{setup:?}");
@@ -100,7 +100,7 @@ fn a_headless_service_neither_leaves_nor_joins() {
 }
 
 #[test]
-fn without_a_probe_a_host_that_exits_while_it_soaks_has_failed() {
+fn exit_during_soak_fails_without_a_probe() {
     let mut world = serving(BARE, Some("a"));
     world.set_behaviour("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
@@ -131,14 +131,16 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
 }
 
 #[test]
-fn maintenance_that_ends_with_nothing_to_run_starts_nothing() {
+fn admit_without_a_release_starts_nothing() {
     let mut world = serving(HEADFUL, Some("a"));
     let mut parked = grant(5, Some("a"), Some("a"));
     parked.park = true;
     world.grant(parked.clone());
     world.run(secs(60));
     // The release was quarantined while the host was parked.
-    (parked.park, parked.phase, parked.to) = (false, PhaseKind::Parked, None);
+    parked.park = false;
+    parked.phase = PhaseKind::Parked;
+    parked.to = None;
     world.grant(parked);
     assert!(world.run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop"]);
@@ -147,7 +149,7 @@ fn maintenance_that_ends_with_nothing_to_run_starts_nothing() {
 }
 
 #[test]
-fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
+fn stale_assignment_does_not_end_maintenance() {
     let mut world = serving(HEADFUL, Some("a"));
     let mut parked = grant(101, Some("a"), Some("a"));
     parked.park = true;
@@ -161,7 +163,8 @@ fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
     world.run(secs(60));
     assert_eq!(world.running(), None);
     // The maintenance continues, and a new slot is pending.
-    (world.assignment.parked, world.revision) = (true, 200);
+    world.assignment.parked = true;
+    world.revision = 200;
     world.assign();
     world.run(secs(60));
     assert_eq!(world.running(), None);
@@ -172,7 +175,7 @@ fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
 }
 
 #[test]
-fn nothing_is_touched_before_the_fleet_has_said_yes_in_time() {
+fn change_needs_a_timely_reply_to_start() {
     let mut world = serving(HEADFUL, Some("a"));
     world.fleet_latency = secs(4);
     world.change(Some("a"), Some("b")).run(secs(11));
@@ -184,7 +187,7 @@ fn nothing_is_touched_before_the_fleet_has_said_yes_in_time() {
 }
 
 #[test]
-fn a_refused_change_is_forgotten_and_asked_for_again_later() {
+fn refused_start_is_retried_later() {
     let mut world = serving(HEADFUL, Some("a"));
     world.refuses = true;
     world.change(Some("a"), Some("b")).run(secs(4));
@@ -198,7 +201,7 @@ fn a_refused_change_is_forgotten_and_asked_for_again_later() {
 }
 
 #[test]
-fn a_grant_for_a_release_that_is_not_here_is_given_back() {
+fn grant_for_an_unstaged_release_is_abandoned() {
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("zz")).run(secs(5));
     assert_eq!(world.report_names(), ["abandoned"]);
@@ -206,33 +209,35 @@ fn a_grant_for_a_release_that_is_not_here_is_given_back() {
 }
 
 #[test]
-fn a_service_that_says_that_it_is_ready_is_probed_at_once() {
+fn ready_notification_triggers_a_probe() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), |world| world.running() == Some("b")));
-    let say = |world: &mut World, said: bool| {
-        let Process::Running { ready, .. } = &mut world.process else { panic!("it runs") };
-        *ready = said;
+    let set_ready = |world: &mut World, is_ready: bool| {
+        let Process::Running { ready, .. } = &mut world.process else { panic!("not running") };
+        *ready = is_ready;
         world.notify();
     };
-    say(&mut world, false);
+    set_ready(&mut world, false);
     world.run(secs(30));
     world.set_behaviour("b", GOOD);
-    let said = world.now;
-    say(&mut world, true);
+    let notified_at = world.now;
+    set_ready(&mut world, true);
     assert!(world.run_until(secs(60), |world| world.report_count("probing > joining") == 1));
-    let took = world.now.since(said);
-    assert!(took < Duration::from_millis(100), "it waited {took:?} for the probe's turn");
+    let took = world.now.since(notified_at);
+    assert!(took < Duration::from_millis(100), "the probe was delayed by {took:?}");
 }
 
 /// One of two instances has crashed and awaits its restart. The other still serves requests.
 #[test]
-fn a_drain_waits_for_the_instances_that_run() {
+fn drain_waits_for_the_instances_that_run() {
     let mut world = serving(HEADFUL, Some("a"));
     let alive = world.process.clone();
     let Process::Running { release, fence, .. } = alive.clone() else { panic!("{alive:?}") };
     let ended = Process::Exited { release, fence, exit: Exit::Code(1), restarts: 0, note: None };
-    (world.process, world.instances, world.keep) = (ended.clone(), vec![alive, ended], false);
+    world.process = ended.clone();
+    world.instances = vec![alive, ended];
+    world.keep = false;
     world.notify();
     world.change(Some("a"), Some("b"));
     let left = |world: &World| world.acts == ["leave"];
@@ -244,7 +249,7 @@ fn a_drain_waits_for_the_instances_that_run() {
 }
 
 #[test]
-fn a_release_that_takes_long_to_verify_has_all_its_time_to_get_healthy() {
+fn verification_does_not_use_the_health_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     world.verify_ms = 300_000;
     world.change(Some("a"), Some("b"));
@@ -260,7 +265,7 @@ fn a_release_that_takes_long_to_verify_has_all_its_time_to_get_healthy() {
 
 /// The reading that started the soak may be stale, from before the host deregistered.
 #[test]
-fn a_soak_has_its_length_from_when_the_host_was_in_service_however_often_it_was_said_before() {
+fn soak_counts_only_time_in_service() {
     for soak in [secs(1), secs(2), secs(20)] {
         let mut world = serving(HEADFUL, Some("a"));
         let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
@@ -277,7 +282,7 @@ fn a_soak_has_its_length_from_when_the_host_was_in_service_however_often_it_was_
 }
 
 #[test]
-fn what_nobody_has_seen_of_a_soak_is_not_written_down_as_soaked() {
+fn unobserved_soak_time_is_not_persisted() {
     let mut world = serving(HEADFUL, Some("a"));
     let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     world.assignment.policy.soak = secs(20);
@@ -296,7 +301,7 @@ fn what_nobody_has_seen_of_a_soak_is_not_written_down_as_soaked() {
 
 /// The soak timer is already paused by a freeze when a reading shows that the host was not in service.
 #[test]
-fn a_soak_on_a_host_that_was_frozen_has_its_length_too() {
+fn soak_keeps_its_length_after_a_freeze() {
     let mut world = serving(HEADFUL, Some("a"));
     let is = |phase| move |world: &World| world.host.sighting(world.now).phase == phase;
     world.assignment.policy.soak = secs(20);
@@ -314,7 +319,7 @@ fn a_soak_on_a_host_that_was_frozen_has_its_length_too() {
 }
 
 #[test]
-fn what_was_read_before_a_soak_was_over_does_not_end_it() {
+fn stale_reading_does_not_end_a_soak() {
     let mut world = serving(HEADFUL, Some("a"));
     let soaks =
         |world: &World| world.reports.iter().any(|report| super::world::name(report) == "joining > soaking");
@@ -330,7 +335,7 @@ fn what_was_read_before_a_soak_was_over_does_not_end_it() {
 }
 
 #[test]
-fn a_drained_host_whose_slot_is_broken_does_not_restart_a_quarantined_release() {
+fn broken_slot_does_not_restart_a_quarantined_release() {
     let mut world = serving(HEADFUL, Some("a"));
     world.grant(ChangeGrant { park: true, fallback: false, ..grant(5, Some("a"), Some("a")) });
     assert!(world.run_until(secs(60), |world| world.report_count("parked") == 1));

@@ -47,7 +47,7 @@ fn keepers(text: &str) -> Vec<Observation> {
 }
 
 /// The merged state, in the same notation.
-fn seen(keepers: &str, present: usize) -> String {
+fn merged(keepers: &str, present: usize) -> String {
     match merge_observations(&self::keepers(keepers), present).process {
         Process::Stopped => "-".to_owned(),
         Process::Running { release, fence, .. } => format!("{release}{}", fence.revision.0),
@@ -56,7 +56,7 @@ fn seen(keepers: &str, present: usize) -> String {
 }
 
 #[test]
-fn several_processes_are_one() {
+fn instance_states_merge_into_one() {
     for (keepers, one, why) in [
         ("a1 a1 a1", "a1", "all run"),
         ("- - -", "-", "none does"),
@@ -74,31 +74,31 @@ fn several_processes_are_one() {
         ("a2 a1 a2", "a1", "the oldest counts: what was started under 2 is not all there"),
         ("b2 a1 -", "a1", "unreachable state; the next call stops it"),
     ] {
-        assert_eq!(seen(keepers, 3), one, "{keepers}: {why}");
+        assert_eq!(merged(keepers, 3), one, "{keepers}: {why}");
     }
 }
 
 #[test]
-fn one_beyond_the_number_counts_only_while_it_runs() {
-    assert_eq!(seen("a1 - -", 1), "a1", "two more are wanted from the next start on");
-    assert_eq!(seen("a1 - a1", 1), "a1", "what runs there is not hidden");
-    assert_eq!(seen("- a1 -/2", 1), "a1");
+fn surplus_instance_counts_only_while_running() {
+    assert_eq!(merged("a1 - -", 1), "a1", "two more are wanted from the next start on");
+    assert_eq!(merged("a1 - a1", 1), "a1", "a running surplus instance is visible");
+    assert_eq!(merged("- a1 -/2", 1), "a1");
     let one = merge_observations(&keepers("a1 - -"), 1);
-    assert_eq!(one.instances, [], "a single one is no list");
+    assert_eq!(one.instances, [], "a single instance is not listed");
     let two = merge_observations(&keepers("a1 - a1"), 1);
     assert_eq!(two.instances.len(), 2);
 }
 
 #[test]
-fn the_count_of_changes_and_the_newest_fence_are_of_all() {
+fn change_count_and_fence_cover_all_instances() {
     let all = keepers("a1/5 -/3 -");
     let before = merge_observations(&all, 3);
     assert_eq!((before.change, before.fence), (12, Some(fence(5))));
-    assert_eq!(merge_observations(&all, 1).change, 12, "it does not fall with their number");
+    assert_eq!(merge_observations(&all, 1).change, 12, "independent of the instance count");
 }
 
 #[test]
-fn restarts_are_counted_together_and_ready_is_all_are() {
+fn restarts_are_summed_and_ready_needs_all() {
     let mut all = keepers("a1 a1");
     let first = |all: &[Observation]| match merge_observations(all, 2).process {
         Process::Running { restarts, ready, status, pid, .. } => (restarts, ready, status, pid),
@@ -106,7 +106,9 @@ fn restarts_are_counted_together_and_ready_is_all_are() {
     };
     assert_eq!(first(&all), (2, true, None, 7));
     if let Process::Running { ready, status, pid, .. } = &mut all[1].process {
-        (*ready, *status, *pid) = (false, Some("warming up".to_owned()), 8);
+        *ready = false;
+        *status = Some("warming up".to_owned());
+        *pid = 8;
     }
     assert_eq!(first(&all), (2, false, Some("warming up".to_owned()), 7));
 }

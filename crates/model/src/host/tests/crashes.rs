@@ -26,14 +26,14 @@ fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, u
         world
     };
     let effects = run(None).effects;
-    assert!(effects > 12, "only {effects} effects: this is no run");
+    assert!(effects > 12, "too few effects: {effects}");
     for at in 0..effects {
         check(&run(Some(at)), at);
     }
 }
 
 #[test]
-fn a_good_change_ends_well_wherever_the_agent_is_killed() {
+fn good_change_survives_any_agent_crash() {
     for setup in [HEADFUL, HEADLESS, BARE] {
         crash_everywhere(setup, GOOD, |world, at| {
             assert_eq!(world.running(), Some("b"), "{setup:?}, crash before effect {at}");
@@ -51,7 +51,7 @@ fn a_good_change_ends_well_wherever_the_agent_is_killed() {
 }
 
 #[test]
-fn a_bad_change_goes_back_wherever_the_agent_is_killed() {
+fn bad_change_reverts_despite_any_agent_crash() {
     let bad = [
         Behaviour { in_service: None, ..GOOD },
         Behaviour { healthy: None, ..GOOD },
@@ -72,7 +72,7 @@ fn a_bad_change_goes_back_wherever_the_agent_is_killed() {
 }
 
 #[test]
-fn a_migration_is_started_once_wherever_the_agent_is_killed() {
+fn migration_starts_once_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(HEADFUL, Some("a"));
         world.crash_at = crash_at;
@@ -90,7 +90,7 @@ fn a_migration_is_started_once_wherever_the_agent_is_killed() {
 }
 
 #[test]
-fn a_reboot_in_the_middle_of_a_change_starts_what_the_step_is_about() {
+fn reboot_resumes_the_change() {
     for act in ["leave", "stop", "start b", "join"] {
         let mut world = serving(HEADFUL, Some("a"));
         world.change(Some("a"), Some("b"));
@@ -102,12 +102,12 @@ fn a_reboot_in_the_middle_of_a_change_starts_what_the_step_is_about() {
         world.reboot();
         assert!(world.run_until(secs(120), settled), "{act}: {:?}", world.host.sighting(world.now));
         assert_eq!(world.running(), Some("b"), "{act}: {:?}", world.acts);
-        assert_eq!(world.report_count("failed"), 0, "{act}: nobody saw it fail");
+        assert_eq!(world.report_count("failed"), 0, "{act}: a reboot is not a failure");
     }
 }
 
 #[test]
-fn a_first_release_that_drains_again_is_reverted_and_not_abandoned() {
+fn first_release_reverts_from_its_second_drain() {
     let mut world = serving(HEADFUL, None);
     world.change(None, Some("b"));
     assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
@@ -122,7 +122,7 @@ fn a_first_release_that_drains_again_is_reverted_and_not_abandoned() {
 }
 
 #[test]
-fn a_first_release_whose_second_drain_times_out_is_not_abandoned() {
+fn first_release_fails_if_second_drain_times_out() {
     let mut world = serving(HEADFUL, None);
     world.change(None, Some("b"));
     assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
@@ -138,7 +138,7 @@ fn a_first_release_whose_second_drain_times_out_is_not_abandoned() {
 }
 
 #[test]
-fn a_reboot_while_it_gives_up_brings_the_old_release_back() {
+fn reboot_during_abort_restores_the_old_release() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(3_600);
     world.change(Some("a"), Some("b"));
@@ -150,7 +150,7 @@ fn a_reboot_while_it_gives_up_brings_the_old_release_back() {
 }
 
 #[test]
-fn a_wait_goes_on_from_what_was_written_of_it() {
+fn deadline_survives_agent_restarts() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     world.change(Some("a"), Some("b"));
@@ -162,16 +162,17 @@ fn a_wait_goes_on_from_what_was_written_of_it() {
     }
     assert!(world.run_until(secs(120), |world| world.report_count("failed") == 1));
     let took = world.now.since(started);
-    assert!(took < secs(90), "six restarts made of the deadline of a minute {took:?}");
+    assert!(took < secs(90), "six restarts stretched the 1m deadline to {took:?}");
 }
 
 #[test]
-fn an_agent_that_is_killed_again_and_again_still_gets_there() {
+fn change_ends_despite_repeated_agent_crashes() {
     for (behaviour, running) in [(GOOD, "b"), (Behaviour { in_service: None, ..GOOD }, "a")] {
         for every in 12..60 {
             let mut world = serving(HEADFUL, Some("a"));
             world.set_behaviour("b", behaviour);
-            (world.crash_at, world.crash_every) = (Some(every), Some(every));
+            world.crash_at = Some(every);
+            world.crash_every = Some(every);
             let ended = world.change(Some("a"), Some("b")).run_until(secs(1_800), settled);
             assert!(ended, "crash every {every} effects: {:?}", world.host.sighting(world.now));
             assert_eq!(world.running(), Some(running), "crash every {every} effects");
@@ -181,7 +182,7 @@ fn an_agent_that_is_killed_again_and_again_still_gets_there() {
 }
 
 #[test]
-fn a_first_release_and_one_that_is_taken_away_end_well_wherever_the_agent_is_killed() {
+fn first_release_and_removal_survive_any_agent_crash() {
     for (from, to) in [(None, Some("b")), (Some("a"), None)] {
         let run = |crash_at: Option<usize>| {
             let mut world = serving(HEADFUL, from);
@@ -198,7 +199,7 @@ fn a_first_release_and_one_that_is_taken_away_end_well_wherever_the_agent_is_kil
 }
 
 #[test]
-fn a_stuck_host_stays_stuck_and_recovers_wherever_the_agent_is_killed() {
+fn stuck_host_recovers_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(HEADFUL, Some("a"));
         world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
@@ -223,7 +224,7 @@ fn a_stuck_host_stays_stuck_and_recovers_wherever_the_agent_is_killed() {
 }
 
 #[test]
-fn what_an_agent_started_before_it_was_killed_is_neither_started_nor_verified_again() {
+fn restarted_agent_does_not_repeat_a_start() {
     let mut world = serving(HEADFUL, Some("a"));
     world.verify_ms = 300_000;
     world.change(Some("a"), Some("b"));

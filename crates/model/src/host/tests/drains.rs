@@ -8,18 +8,20 @@ fn settled(world: &World) -> bool {
 }
 
 #[test]
-fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
+fn reported_drain_time_extends_the_deadline() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.reported_drain) = (long, Some(long));
+    world.drain = long;
+    world.reported_drain = Some(long);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
     // The drain outlasts the reported time, which is first longer and then shorter than the policy's deadline.
-    for (told, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
+    for (reported, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
         let mut world = serving(HEADFUL, Some("a"));
-        (world.drain, world.reported_drain) = (secs(36_000), Some(told));
+        world.drain = secs(36_000);
+        world.reported_drain = Some(reported);
         let began = world.now;
         let over = |world: &World| world.report_count("draining > aborting") == 1;
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), over));
@@ -31,7 +33,7 @@ fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
 }
 
 #[test]
-fn a_host_rejoins_after_an_abandoned_drain_whose_grant_names_no_old_release() {
+fn abandoned_drain_rejoins_without_a_known_release() {
     // After `locks break`, the fleet may not know which release the host runs.
     let mut world = serving(HEADFUL, Some("a"));
     let mut given = grant(5, None, Some("b"));
@@ -43,12 +45,13 @@ fn a_host_rejoins_after_an_abandoned_drain_whose_grant_names_no_old_release() {
 }
 
 #[test]
-fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
+fn drain_deadline_is_persisted_and_extended_once() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
     // The agent restarts after the policy's deadline, during a balancer outage.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.reported_drain) = (long, Some(long));
+    world.drain = long;
+    world.reported_drain = Some(long);
     world.change(Some("a"), Some("b")).run(deadline + secs(60));
     world.crash();
     world.api_down_until = world.now + secs(30);
@@ -57,7 +60,8 @@ fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
 
     // Another client keeps registering the target.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.reported_drain) = (secs(300), Some(secs(300)));
+    world.drain = secs(300);
+    world.reported_drain = Some(secs(300));
     let began = world.now;
     world.change(Some("a"), Some("b"));
     let over = |world: &World| world.report_count("draining > aborting") == 1;
@@ -69,21 +73,23 @@ fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
 }
 
 #[test]
-fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
+fn drain_end_is_detected_with_few_polls() {
     // A poll takes 20 ms. The end of the drain is noticed within one poll and one interval.
-    for (drain, looks) in [(secs(4), 28), (secs(30), 48), (secs(300), 190)] {
+    for (drain, max_polls) in [(secs(4), 28), (secs(30), 48), (secs(300), 190)] {
         let mut world = serving(HEADFUL, Some("a"));
-        (world.drain, world.reported_drain) = (drain, Some(drain));
+        world.drain = drain;
+        world.reported_drain = Some(drain);
         let began = world.now;
         let stops = |world: &World| world.acts == ["leave", "stop"];
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
         let late = world.now.since(began).saturating_sub(drain);
         assert!(late < Duration::from_millis(250), "{drain:?}: seen {late:?} late");
-        assert!(world.standing_read <= looks, "{drain:?}: {} looks", world.standing_read);
+        assert!(world.standing_read <= max_polls, "{drain:?}: {} polls", world.standing_read);
     }
     // A drain that ends earlier than reported is also noticed promptly.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.reported_drain) = (secs(1), Some(secs(300)));
+    world.drain = secs(1);
+    world.reported_drain = Some(secs(300));
     let began = world.now;
     let stops = |world: &World| world.acts == ["leave", "stop"];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
@@ -92,7 +98,7 @@ fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
 }
 
 #[test]
-fn an_abort_ends_only_when_the_host_is_registered_again() {
+fn abort_ends_only_when_the_host_is_registered_again() {
     // Depending on when the outage ends, a health query succeeds before the next attempt to register.
     for outage in 0..40 {
         let mut world = serving(HEADFUL, Some("a"));

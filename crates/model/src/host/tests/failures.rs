@@ -18,7 +18,7 @@ fn failure(world: &World) -> Failure {
         Report::Failed { failure, .. } => Some(failure.clone()),
         _ => None,
     });
-    failed.expect("a failure was reported")
+    failed.expect("a failure should be reported")
 }
 
 fn fails(behaviour: Behaviour) -> World {
@@ -37,7 +37,7 @@ fn fails(behaviour: Behaviour) -> World {
 }
 
 #[test]
-fn a_release_that_exits_at_start_fails_at_once() {
+fn release_that_exits_at_start_fails_at_once() {
     let world = fails(Behaviour { exits: Some((Duration::from_millis(100), 3)), ..GOOD });
     assert_eq!(world.acts, ["leave", "stop", "start b", "start a", "join"]);
     let failure = failure(&world);
@@ -47,7 +47,7 @@ fn a_release_that_exits_at_start_fails_at_once() {
 }
 
 #[test]
-fn what_the_supervisor_says_of_an_exit_besides_is_part_of_the_reason() {
+fn failure_reason_includes_the_supervisors_note() {
     let mut world = serving(HEADFUL, Some("a"));
     world.note = Some("it left 2 processes behind".to_owned());
     world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 0)), ..GOOD });
@@ -56,7 +56,7 @@ fn what_the_supervisor_says_of_an_exit_besides_is_part_of_the_reason() {
 }
 
 #[test]
-fn an_end_that_nobody_saw_is_no_word_against_the_release() {
+fn unknown_exit_does_not_blame_the_release() {
     // The host loses power between changes.
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(20));
@@ -85,7 +85,7 @@ fn an_end_that_nobody_saw_is_no_word_against_the_release() {
 }
 
 #[test]
-fn a_release_that_is_never_healthy_fails_at_the_deadline() {
+fn release_that_is_never_healthy_fails_at_deadline() {
     let world = fails(Behaviour { healthy: None, ..GOOD });
     assert_eq!(world.acts, ["leave", "stop", "start b", "stop", "start a", "join"]);
     let failure = failure(&world);
@@ -94,7 +94,7 @@ fn a_release_that_is_never_healthy_fails_at_the_deadline() {
 }
 
 #[test]
-fn a_release_that_the_balancer_finds_unhealthy_fails_and_leaves_before_it_is_stopped() {
+fn unhealthy_target_fails_and_drains_before_stop() {
     let world = fails(Behaviour { in_service: None, ..GOOD });
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"]);
     let failure = failure(&world);
@@ -102,20 +102,20 @@ fn a_release_that_the_balancer_finds_unhealthy_fails_and_leaves_before_it_is_sto
 }
 
 #[test]
-fn a_release_that_stays_initial_is_not_to_blame() {
+fn target_stuck_in_initial_does_not_blame_the_release() {
     let world = fails(Behaviour { in_service: Some(secs(500)), ..GOOD });
     assert_eq!(failure(&world).cause, Cause::Surroundings);
 }
 
 #[test]
-fn a_release_that_exits_while_it_soaks_fails() {
+fn release_that_exits_while_it_soaks_fails() {
     let world = fails(Behaviour { exits: Some((secs(4), 0)), ..GOOD });
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "start a", "join"]);
     assert_eq!(failure(&world).phase, PhaseKind::Soaking);
 }
 
 #[test]
-fn a_first_release_that_fails_leaves_nothing_running() {
+fn first_release_that_fails_leaves_nothing_running() {
     let mut world = serving(HEADFUL, None);
     world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     assert!(world.change(None, Some("b")).run_until(secs(600), settled));
@@ -125,7 +125,7 @@ fn a_first_release_that_fails_leaves_nothing_running() {
 }
 
 #[test]
-fn a_throttled_balancer_delays_a_change_and_condemns_nothing() {
+fn throttled_balancer_only_delays_a_change() {
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(30), |world| world.acts.last().is_some_and(|act| act == "start b")));
@@ -135,14 +135,14 @@ fn a_throttled_balancer_delays_a_change_and_condemns_nothing() {
     assert_eq!(sighting.phase, PhaseKind::Joining);
     assert!(
         sighting.trouble.is_some_and(|trouble| trouble.contains("slow down; retrying in")),
-        "it is visible"
+        "the status shows the error"
     );
     assert!(world.run_until(secs(60), settled));
     assert_eq!((world.report_count("failed"), world.report_count("changed")), (0, 1));
 }
 
 #[test]
-fn a_drain_that_does_not_end_makes_the_host_join_again() {
+fn drain_timeout_rejoins_the_balancer() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(3_600);
     let pid = world.host.sighting(world.now).pid;
@@ -153,7 +153,7 @@ fn a_drain_that_does_not_end_makes_the_host_join_again() {
 }
 
 #[test]
-fn what_is_gone_when_a_drain_does_not_end_is_started_before_anything_is_waited_for() {
+fn drain_timeout_restarts_a_lost_process_promptly() {
     let mut world = serving(HEADFUL, Some("a"));
     let drain = world.assignment.policy.deadlines.drain;
     world.api_down_until = world.now + drain;
@@ -175,7 +175,7 @@ fn what_is_gone_when_a_drain_does_not_end_is_started_before_anything_is_waited_f
 }
 
 #[test]
-fn what_runs_in_place_of_the_old_release_is_stopped_before_that_is_started() {
+fn revert_stops_an_unexpected_release_first() {
     // The host finished a change after an operator broke its slot, so the grant names the wrong old release.
     let mut world = serving(HEADFUL, Some("b"));
     let wrong = grant(5, Some("a"), Some("c"));
@@ -193,7 +193,7 @@ fn what_runs_in_place_of_the_old_release_is_stopped_before_that_is_started() {
 }
 
 #[test]
-fn a_balancer_that_refuses_to_deregister_makes_the_host_give_up_at_once() {
+fn denied_deregistration_abandons_the_change() {
     let mut world = serving(HEADFUL, Some("a"));
     world.leave_fault = Some(FaultKind::Permanent);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(10), settled));
@@ -207,11 +207,11 @@ fn a_balancer_that_refuses_to_deregister_makes_the_host_give_up_at_once() {
         Report::Moved { to: PhaseKind::Aborting, reason, .. } => reason.clone(),
         _ => None,
     });
-    assert_eq!(moved, reason, "why it gives up is told as soon as it does");
+    assert_eq!(moved, reason, "the move to aborting carries the reason");
 }
 
 #[test]
-fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
+fn host_is_stuck_until_the_old_release_recovers() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     world.set_behaviour("a", Behaviour { exits: Some((secs(2), 1)), healthy: None, ..GOOD });
@@ -222,7 +222,7 @@ fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
     );
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Stuck);
-    assert!(sighting.restarts > 0, "the keeper goes on starting it");
+    assert!(sighting.restarts > 0, "the keeper keeps restarting it");
     world.set_behaviour("a", GOOD);
     world.exit_now();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for.unwrap_or_default();
@@ -233,7 +233,7 @@ fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
 }
 
 #[test]
-fn a_stuck_host_takes_a_newer_grant() {
+fn stuck_host_takes_a_newer_grant() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { exits: Some((secs(1), 1)), healthy: None, ..GOOD });
     world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
@@ -246,7 +246,7 @@ fn a_stuck_host_takes_a_newer_grant() {
 }
 
 #[test]
-fn a_host_that_may_not_go_back_takes_itself_out_and_says_so() {
+fn failure_without_fallback_stops_and_reports_stuck() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     let mut given = grant(5, Some("a"), Some("b"));
@@ -259,7 +259,7 @@ fn a_host_that_may_not_go_back_takes_itself_out_and_says_so() {
 }
 
 #[test]
-fn asked_to_go_back_it_does_so_from_wherever_it_is() {
+fn revert_works_from_every_step() {
     for (act, acts, last) in [
         ("leave", vec!["leave", "join"], "abandoned"),
         ("start b", vec!["leave", "stop", "start b", "stop", "start a", "join"], "reverted"),
@@ -282,7 +282,7 @@ fn asked_to_go_back_it_does_so_from_wherever_it_is() {
 }
 
 #[test]
-fn asked_to_go_back_before_it_began_it_gives_the_grant_back() {
+fn revert_before_the_start_abandons_the_grant() {
     let mut world = serving(HEADFUL, Some("a"));
     let mut given = grant(5, Some("a"), Some("b"));
     given.revert = true;
@@ -293,7 +293,7 @@ fn asked_to_go_back_before_it_began_it_gives_the_grant_back() {
 }
 
 #[test]
-fn cut_off_after_it_began_a_host_still_finishes_or_goes_back_and_reports_later() {
+fn partitioned_host_finishes_and_reports_later() {
     for (behaviour, running, last) in
         [(GOOD, "b", "changed"), (Behaviour { healthy: None, ..GOOD }, "a", "reverted")]
     {
@@ -319,7 +319,7 @@ fn cut_off_after_it_began_a_host_still_finishes_or_goes_back_and_reports_later()
 }
 
 #[test]
-fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
+fn unresponsive_keeper_does_not_blame_the_release() {
     let silent = |world: &mut World| world.keeper_is_silent = true;
     let trouble = |world: &World| world.host.sighting(world.now).trouble.unwrap_or_default();
     // Between changes: the host stays in service, and shows the error in its status.

@@ -20,7 +20,7 @@ fn outage_causes(world: &World) -> Vec<Cause> {
 }
 
 #[test]
-fn the_freezes_of_a_long_life_are_held_against_nobody() {
+fn occasional_freezes_do_not_accumulate() {
     let mut world = serving(HEADLESS, Some("a"));
     // The count is reset between these freezes.
     for _ in 0..9 {
@@ -34,7 +34,7 @@ fn the_freezes_of_a_long_life_are_held_against_nobody() {
 }
 
 #[test]
-fn a_steady_service_is_not_to_blame_on_a_host_that_is_frozen_again_and_again() {
+fn repeated_freezes_do_not_blame_the_release() {
     let mut world = serving(HEADLESS, Some("a"));
     for _ in 0..9 {
         world.freeze(secs(20), secs(0));
@@ -51,7 +51,7 @@ fn a_steady_service_is_not_to_blame_on_a_host_that_is_frozen_again_and_again() {
 }
 
 #[test]
-fn a_steady_service_that_does_not_get_well_after_a_freeze_is_to_blame_in_the_end() {
+fn release_is_blamed_after_the_grace_period() {
     let mut world = serving(HEADLESS, Some("a"));
     world.freeze(secs(600), secs(0));
     world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
@@ -67,7 +67,7 @@ fn a_steady_service_that_does_not_get_well_after_a_freeze_is_to_blame_in_the_end
 }
 
 #[test]
-fn a_steady_process_that_ends_after_a_freeze_is_not_to_blame() {
+fn exit_after_a_freeze_does_not_blame_the_release() {
     let mut world = serving(HEADFUL, Some("a"));
     world.freeze(secs(60), secs(0));
     world.run(secs(2));
@@ -78,7 +78,7 @@ fn a_steady_process_that_ends_after_a_freeze_is_not_to_blame() {
 }
 
 #[test]
-fn a_steady_service_that_takes_a_while_after_a_freeze_is_not_to_blame() {
+fn slow_recovery_does_not_blame_the_release() {
     let mut world = serving(HEADLESS, Some("a"));
     world.freeze(secs(600), secs(0));
     world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
@@ -92,7 +92,7 @@ fn a_steady_service_that_takes_a_while_after_a_freeze_is_not_to_blame() {
 
 /// Without a probe or a balancer to poll, only the heartbeat detects the freeze.
 #[test]
-fn a_service_that_nobody_asks_is_not_to_blame_for_its_end_after_a_freeze() {
+fn freeze_is_detected_without_probe_or_balancer() {
     let mut world = serving(BARE, Some("a"));
     world.run(secs(60));
     world.freeze(secs(60), secs(0));
@@ -102,7 +102,7 @@ fn a_service_that_nobody_asks_is_not_to_blame_for_its_end_after_a_freeze() {
 }
 
 #[test]
-fn the_first_release_of_a_host_is_not_to_blame_for_its_end_after_a_freeze() {
+fn freeze_is_detected_during_the_first_start() {
     let mut world = serving(BARE, None);
     world.verify_ms = 20_000;
     world.set_behaviour("b", Behaviour { exits: Some((secs(12), 7)), ..GOOD });
@@ -120,14 +120,14 @@ fn the_first_release_of_a_host_is_not_to_blame_for_its_end_after_a_freeze() {
 }
 
 #[test]
-fn a_host_that_has_nothing_to_judge_is_not_woken() {
+fn idle_host_sets_no_timer() {
     let mut world = serving(HEADFUL, None);
     world.run(secs(60));
     assert_eq!(world.host.deadline(), None);
 }
 
 #[test]
-fn a_freeze_between_changes_is_nothing_to_be_written_down() {
+fn freeze_between_changes_is_not_persisted() {
     let mut world = serving(BARE, Some("a"));
     world.run(secs(60));
     world.freeze(secs(60), secs(0));
@@ -139,7 +139,7 @@ fn a_freeze_between_changes_is_nothing_to_be_written_down() {
 }
 
 /// A host that is 10 s into a soak of 60 s.
-fn ten_seconds_of_a_long_soak(setup: Setup) -> World {
+fn mid_soak(setup: Setup) -> World {
     let mut world = serving(setup, Some("a"));
     world.assignment.policy.soak = secs(60);
     world.change(Some("a"), Some("b"));
@@ -150,41 +150,41 @@ fn ten_seconds_of_a_long_soak(setup: Setup) -> World {
 }
 
 #[test]
-fn a_soak_that_stands_still_loses_nothing_when_its_host_is_frozen_again() {
-    let mut world = ten_seconds_of_a_long_soak(HEADFUL);
+fn paused_soak_survives_a_second_freeze() {
+    let mut world = mid_soak(HEADFUL);
     world.freeze(secs(30), secs(20));
     world.run(secs(5));
-    assert!(world.host.wait.frozen.soak_paused_at().is_some(), "it is not well yet");
+    assert!(world.host.wait.frozen.soak_paused_at().is_some(), "the soak is still paused");
     world.freeze(secs(30), secs(3));
     let thawed = world.now;
     run_to_end(&mut world);
-    assert_changed(&world, "frozen again before it was well");
+    assert_changed(&world, "frozen again before recovery");
     let lasted = world.now.since(thawed);
     assert!(
         lasted >= secs(50) && lasted < secs(58),
-        "ill for 3 s, and 50 s of its soak were left: {lasted:?}"
+        "unhealthy for 3 s, with 50 s of soak left: {lasted:?}"
     );
 }
 
 #[test]
-fn a_restarted_agent_takes_no_time_for_a_soak_in_which_it_stood_still() {
-    let mut world = ten_seconds_of_a_long_soak(HEADFUL);
+fn restarted_agent_does_not_count_paused_soak_time() {
+    let mut world = mid_soak(HEADFUL);
     world.freeze(secs(30), secs(70));
     world.run(secs(65));
     world.crash();
-    let well = world.unhealthy_until;
+    let healthy_at = world.unhealthy_until;
     run_to_end(&mut world);
-    assert_changed(&world, "killed before it was well");
-    assert!(well + secs(45) <= world.now, "it was ill, and that is no soak: {:?}", world.now.since(well));
+    assert_changed(&world, "killed before recovery");
+    assert!(healthy_at + secs(45) <= world.now, "unhealthy time counted as soak: {:?}", world.now.since(healthy_at));
 }
 
 #[test]
-fn time_in_which_the_probe_does_not_pass_after_a_freeze_is_no_soak() {
-    let mut world = ten_seconds_of_a_long_soak(HEADLESS);
-    let ill = world.now.since(world.started) + secs(40);
-    world.set_behaviour("b", Behaviour { healthy: Some(ill), ..GOOD });
+fn failing_probe_after_a_freeze_pauses_the_soak() {
+    let mut world = mid_soak(HEADLESS);
+    let healthy_after = world.now.since(world.started) + secs(40);
+    world.set_behaviour("b", Behaviour { healthy: Some(healthy_after), ..GOOD });
     world.freeze(secs(30), secs(0));
-    let well = world.now + secs(40);
+    let healthy_at = world.now + secs(40);
     run_to_end(&mut world);
     assert_eq!(
         (world.report_count("changed"), world.report_count("failed")),
@@ -192,5 +192,5 @@ fn time_in_which_the_probe_does_not_pass_after_a_freeze_is_no_soak() {
         "{:?}",
         world.report_names()
     );
-    assert!(well + secs(49) <= world.now, "it was ill, and that is no soak: {:?}", world.now.since(well));
+    assert!(healthy_at + secs(49) <= world.now, "unhealthy time counted as soak: {:?}", world.now.since(healthy_at));
 }

@@ -7,30 +7,30 @@ use super::{
 use crate::fleet::{Cause, MigrationEnd, Report};
 
 /// Runs a change to `phase`, freezes the agent for `length`, and runs the change to its end.
-fn frozen(phase: PhaseKind, length: Duration, good: Behaviour) -> World {
-    let mut world = run_to(phase, good);
+fn frozen(phase: PhaseKind, length: Duration, behaviour: Behaviour) -> World {
+    let mut world = run_to(phase, behaviour);
     world.now = world.now + length;
     run_to_end(&mut world);
     world
 }
 
 /// A change that has just entered `phase`.
-fn run_to(phase: PhaseKind, good: Behaviour) -> World {
+fn run_to(phase: PhaseKind, behaviour: Behaviour) -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", good);
+    world.set_behaviour("b", behaviour);
     world.change(Some("a"), Some("b"));
-    let there = |world: &World| world.host.sighting(world.now).phase == phase;
-    assert!(world.run_until(secs(300), there), "it never was {phase:?}");
+    let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
+    assert!(world.run_until(secs(300), in_phase), "never reached {phase:?}");
     world
 }
 
 pub(super) fn run_to_end(world: &mut World) {
-    assert!(world.run_until(secs(900), |world| world.host.ledger().change.is_none()), "it never ends");
+    assert!(world.run_until(secs(900), |world| world.host.ledger().change.is_none()), "the change did not end");
 }
 
-pub(super) fn assert_changed(world: &World, about: &str) {
-    assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{about}: {:?}", world.report_names());
-    assert_eq!(world.report_count("changed"), 1, "{about}: {:?}", world.report_names());
+pub(super) fn assert_changed(world: &World, case: &str) {
+    assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{case}: {:?}", world.report_names());
+    assert_eq!(world.report_count("changed"), 1, "{case}: {:?}", world.report_names());
 }
 
 /// The cause of the first reported failure.
@@ -39,11 +39,11 @@ pub(super) fn failure_cause(world: &World) -> Cause {
         Report::Failed { failure, .. } => Some(failure.cause),
         _ => None,
     });
-    failure.expect("it did not fail")
+    failure.expect("a failure should be reported")
 }
 
 #[test]
-fn a_deadline_that_passes_while_the_agent_is_frozen_condemns_nothing() {
+fn deadline_during_a_freeze_does_not_fail_the_change() {
     let phases = [
         PhaseKind::Draining,
         PhaseKind::Stopping,
@@ -60,7 +60,7 @@ fn a_deadline_that_passes_while_the_agent_is_frozen_condemns_nothing() {
 }
 
 #[test]
-fn a_service_that_was_frozen_with_its_agent_has_its_time_again() {
+fn freeze_renews_the_health_deadline() {
     // The service needs 50 s of its 60 s deadline to become healthy, and freezes after 40 s.
     let slow = Behaviour { healthy: Some(secs(50)), ..GOOD };
     for length in [10, 61, 3_600] {
@@ -75,29 +75,29 @@ fn a_service_that_was_frozen_with_its_agent_has_its_time_again() {
 }
 
 #[test]
-fn a_balancer_that_has_not_seen_yet_that_the_host_goes_on_condemns_nothing() {
+fn balancer_lag_after_a_freeze_is_tolerated() {
     // The freeze comes late in the join deadline of 120 s.
     let slow = Behaviour { in_service: Some(secs(110)), ..GOOD };
-    for (phase, good, later) in
+    for (phase, behaviour, later) in
         [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, GOOD, 3), (PhaseKind::Soaking, GOOD, 0)]
     {
         for length in [10, 3_600] {
-            for ill in [10, 60, 110] {
-                let mut world = run_to(phase, good);
+            for unhealthy_secs in [10, 60, 110] {
+                let mut world = run_to(phase, behaviour);
                 world.run(secs(later));
-                world.freeze(secs(length), secs(ill));
+                world.freeze(secs(length), secs(unhealthy_secs));
                 run_to_end(&mut world);
-                let about = format!("{phase:?} for {length} s, found ill for {ill} s more");
-                assert_changed(&world, &about);
-                let well = world.unhealthy_until;
-                assert!(well + secs(2) <= world.now, "{about}: it was ill, and that is no soak");
+                let case = format!("{phase:?} for {length} s, unhealthy for {unhealthy_secs} s more");
+                assert_changed(&world, &case);
+                let healthy_at = world.unhealthy_until;
+                assert!(healthy_at + secs(2) <= world.now, "{case}: unhealthy time counted as soak");
             }
         }
     }
 }
 
 #[test]
-fn a_release_that_is_bad_is_still_found_out_after_a_freeze() {
+fn bad_release_still_fails_after_a_freeze() {
     let never_healthy = Behaviour { healthy: None, ..GOOD };
     for length in [1, 61, 3_600] {
         let world = frozen(PhaseKind::Probing, secs(length), never_healthy);
@@ -109,15 +109,15 @@ fn a_release_that_is_bad_is_still_found_out_after_a_freeze() {
             world.report_names()
         );
     }
-    for ill_for_good in [PhaseKind::Joining, PhaseKind::Soaking] {
-        let mut world = run_to(ill_for_good, GOOD);
+    for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
+        let mut world = run_to(phase, GOOD);
         world.freeze(secs(60), secs(3_600));
         assert!(
             world.run_until(secs(150), |world| world.report_count("failed") == 1),
             "{:?}",
             world.report_names()
         );
-        assert_eq!(failure_cause(&world), Cause::Release, "{ill_for_good:?}");
+        assert_eq!(failure_cause(&world), Cause::Release, "{phase:?}");
     }
     let mut world = run_to(PhaseKind::Soaking, GOOD);
     world.freeze(secs(60), secs(0));
@@ -130,31 +130,31 @@ fn a_release_that_is_bad_is_still_found_out_after_a_freeze() {
 }
 
 #[test]
-fn a_soak_goes_on_where_it_was_however_often_its_host_stalls() {
+fn soak_resumes_after_every_freeze() {
     let mut world = run_to(PhaseKind::Soaking, GOOD);
     let mut awake = secs(0);
-    let mut said = String::new();
+    let mut status = String::new();
     while world.host.ledger().change.is_some() {
         // The host runs for 1.5 s at a time and is unhealthy for the first 0.1 s. It polls the balancer twice a second.
-        assert!(awake < secs(15), "it soaks for ever: {said}");
+        assert!(awake < secs(15), "the soak did not end: {status}");
         world.freeze(secs(30), Duration::from_millis(100));
         world.run(Duration::from_millis(1_500));
         awake += Duration::from_millis(1_500);
-        said = world.host.sighting(world.now).waits_for.unwrap_or(said);
+        status = world.host.sighting(world.now).waits_for.unwrap_or(status);
     }
     assert!(Policy::default().soak <= awake, "only time in service counts: {awake:?}");
     assert_changed(&world, "stalled again and again");
-    assert!(said.contains("the soak to end"), "{said}");
-    assert!(said.contains(" times meanwhile, for "), "{said}");
+    assert!(status.contains("the soak to end"), "{status}");
+    assert!(status.contains(" times meanwhile, for "), "{status}");
 }
 
 #[test]
-fn a_host_that_is_frozen_again_and_again_ends_its_wait_and_blames_no_release() {
+fn repeated_freezes_time_out_as_infrastructure_failure() {
     // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two freezes.
     let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
     let mut world = run_to(PhaseKind::Probing, late);
     for round in 0.. {
-        assert!(round < 20, "it waits for ever");
+        assert!(round < 20, "the wait did not end");
         world.freeze(secs(30), secs(0));
         if world.run_until(secs(50), |world| world.report_count("failed") == 1) {
             break;
@@ -164,7 +164,7 @@ fn a_host_that_is_frozen_again_and_again_ends_its_wait_and_blames_no_release() {
 }
 
 #[test]
-fn every_wait_ends_on_a_host_that_never_runs_for_long() {
+fn every_wait_ends_despite_constant_freezes() {
     // The host runs for 1 s of every 11 s, with and without agent restarts.
     let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
     let never = Behaviour { in_service: Some(secs(100_000)), ..GOOD };
@@ -177,7 +177,7 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
             let mut round = 0_u32;
             while world.host.sighting(world.now).phase == phase {
                 round += 1;
-                assert!(round < 60, "{phase:?}: it waits for ever: {:?}", world.host.sighting(world.now));
+                assert!(round < 60, "{phase:?}: the wait did not end: {:?}", world.host.sighting(world.now));
                 world.freeze(secs(10), secs(5));
                 world.run(secs(1));
                 if restarts && round % 3 == 0 {
@@ -185,7 +185,7 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
                     world.run(Duration::from_millis(100));
                 }
             }
-            assert!(world.now.since(from) >= secs(60), "{phase:?}: it had no time");
+            assert!(world.now.since(from) >= secs(60), "{phase:?}: timed out early");
             if phase != PhaseKind::Draining {
                 assert_eq!(failure_cause(&world), Cause::Surroundings, "{phase:?}");
             }
@@ -194,11 +194,11 @@ fn every_wait_ends_on_a_host_that_never_runs_for_long() {
 }
 
 #[test]
-fn a_soak_that_comes_to_no_end_for_freezes_fails_and_blames_no_release() {
+fn starved_soak_is_an_infrastructure_failure() {
     // The balancer reports the host as unhealthy whenever it is not frozen.
     let mut world = run_to(PhaseKind::Soaking, GOOD);
     for round in 0.. {
-        assert!(round < 100, "it soaks for ever: {:?}", world.host.sighting(world.now));
+        assert!(round < 100, "the soak did not end: {:?}", world.host.sighting(world.now));
         world.freeze(secs(10), secs(5));
         if world.run_until(secs(1), |world| world.report_count("failed") == 1) {
             break;
@@ -209,7 +209,7 @@ fn a_soak_that_comes_to_no_end_for_freezes_fails_and_blames_no_release() {
 }
 
 #[test]
-fn time_that_nobody_watched_is_no_soak_however_often_that_was() {
+fn frozen_time_does_not_count_as_soak() {
     let mut world = run_to(PhaseKind::Soaking, GOOD);
     let mut awake = secs(0);
     while world.report_count("changed") == 0 {
@@ -222,7 +222,7 @@ fn time_that_nobody_watched_is_no_soak_however_often_that_was() {
 }
 
 #[test]
-fn what_is_in_flight_does_not_settle_while_the_host_is_frozen_however_often_that_was() {
+fn frozen_time_does_not_count_as_settling() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.policy.settle = secs(30);
     world.assign();
@@ -231,7 +231,7 @@ fn what_is_in_flight_does_not_settle_while_the_host_is_frozen_however_often_that
         let change = world.host.ledger().change.as_ref();
         change.is_some_and(|change| change.phase.step() == Some(crate::host::Step::Settling))
     };
-    assert!(world.run_until(secs(60), settles), "it does not settle");
+    assert!(world.run_until(secs(60), settles), "never reached Settling");
     for _ in 0..10 {
         world.now = world.now + secs(9);
         world.run(secs(1));
@@ -242,7 +242,7 @@ fn what_is_in_flight_does_not_settle_while_the_host_is_frozen_however_often_that
 }
 
 #[test]
-fn a_process_that_ends_soon_after_its_host_was_frozen_is_no_word_against_the_release() {
+fn exit_in_grace_period_does_not_blame_the_release() {
     let slow = Behaviour { healthy: Some(secs(50)), ..GOOD };
     let waits = Behaviour { in_service: Some(secs(100)), ..GOOD };
     let ended = |world: &World| world.report_count("failed") == 1;
@@ -264,7 +264,7 @@ fn a_process_that_ends_soon_after_its_host_was_frozen_is_no_word_against_the_rel
 }
 
 #[test]
-fn the_time_to_get_well_does_not_end_with_a_step() {
+fn grace_period_spans_steps() {
     // The host freezes while joining. The balancer reports it as in service, then as unhealthy.
     let mut world = run_to(PhaseKind::Joining, GOOD);
     world.freeze(secs(60), secs(0));
@@ -272,11 +272,11 @@ fn the_time_to_get_well_does_not_end_with_a_step() {
     assert!(world.run_until(secs(10), soaks), "{:?}", world.report_names());
     world.unhealthy_until = world.now + secs(20);
     run_to_end(&mut world);
-    assert_changed(&world, "found ill in the next step");
+    assert_changed(&world, "unhealthy in the next step");
 }
 
 #[test]
-fn what_a_thaw_decides_outlives_the_agent() {
+fn freeze_adjustments_survive_an_agent_restart() {
     // The restarted agent does not count the frozen time as soaked.
     let mut world = run_to(PhaseKind::Soaking, GOOD);
     world.run(secs(2));
@@ -285,7 +285,7 @@ fn what_a_thaw_decides_outlives_the_agent() {
     world.crash();
     let began = world.now;
     run_to_end(&mut world);
-    assert!(began + secs(2) <= world.now, "time that nobody watched was taken for a soak");
+    assert!(began + secs(2) <= world.now, "frozen time counted as soak");
     assert_changed(&world, "soaking");
     // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the freeze.
     let slow = Behaviour { healthy: Some(secs(75)), ..GOOD };
@@ -299,25 +299,25 @@ fn what_a_thaw_decides_outlives_the_agent() {
 }
 
 #[test]
-fn a_migration_is_not_over_its_deadline_because_the_host_was_frozen() {
+fn freeze_extends_the_migration_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     world.run(secs(60));
     world.freeze(secs(3_600), secs(0));
     world.run(secs(60));
-    assert_eq!(world.acts, ["migrate b"], "it was stopped for time in which it did not run");
+    assert_eq!(world.acts, ["migrate b"], "frozen time counted toward the deadline");
     assert!(!world.run_until(secs(470), |world| world.acts.contains(&"stop migration".to_owned())));
     assert!(world.run_until(secs(20), |world| world.acts.contains(&"stop migration".to_owned())));
 }
 
 #[test]
-fn a_migration_on_a_host_that_is_frozen_again_and_again_ends_and_condemns_nothing() {
+fn repeatedly_frozen_migration_ends_as_unknown() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     for round in 0.. {
-        assert!(round < 100, "it runs for ever");
+        assert!(round < 100, "the migration did not end");
         world.freeze(secs(30), secs(0));
         if world.run_until(secs(2), |world| world.report_count("migration ended") == 1) {
             break;

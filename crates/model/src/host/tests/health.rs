@@ -11,15 +11,15 @@ fn health(world: &World) -> Health {
 }
 
 fn probe(world: &World) -> Probe {
-    health(world).probe.expect("it was probed")
+    health(world).probe.expect("a probe should have run")
 }
 
 #[test]
-fn up_ready_healthy_and_in_service_are_kept_apart() {
+fn health_reports_each_signal_separately() {
     let mut world = serving(HEADFUL, Some("a"));
     let seen = health(&world);
     assert_eq!(seen.instances, [Instance { pid: Some(world.pid), restarts: 0, ended: None }]);
-    assert_eq!((seen.ready, seen.instances_wanted), (None, None), "it is not asked to say so");
+    assert_eq!((seen.ready, seen.instances_wanted), (None, None), "readiness is not configured");
     assert_eq!(seen.standing.as_deref(), Some("in service"));
     assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{seen:?}");
 
@@ -30,7 +30,7 @@ fn up_ready_healthy_and_in_service_are_kept_apart() {
     let started = |world: &World| world.running() == Some("b");
     assert!(world.run_until(secs(60), started));
     let tried = |world: &World| health(world).probe.is_some();
-    assert!(world.run_until(secs(1), tried), "what was known of the one before does not count");
+    assert!(world.run_until(secs(1), tried), "the new process was not probed");
     let seen = health(&world);
     assert_eq!((seen.up(), probe(&world).passed), (1, false), "{seen:?}");
     assert_eq!(probe(&world).reason, "connection refused");
@@ -41,13 +41,13 @@ fn up_ready_healthy_and_in_service_are_kept_apart() {
 }
 
 #[test]
-fn a_steady_service_that_gets_sick_is_out_with_the_reason_and_comes_back() {
+fn unhealthy_service_reports_out_then_recovers() {
     let mut world = serving(HEADFUL, Some("a"));
     let before = world.process.clone();
     world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
     let out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
-    assert!(world.run_until(secs(10), out), "nobody notices: {:?}", world.host.sighting(world.now));
-    assert_eq!(world.process, before, "it is left alone: what is to become of it is not decided here");
+    assert!(world.run_until(secs(10), out), "the outage was not detected: {:?}", world.host.sighting(world.now));
+    assert_eq!(world.process, before, "the process is not restarted");
     assert_eq!((health(&world).up(), probe(&world).passed), (1, false));
     assert_eq!(world.report_names(), ["out"]);
     let trouble = world.host.sighting(world.now).trouble.unwrap_or_default();
@@ -58,7 +58,7 @@ fn a_steady_service_that_gets_sick_is_out_with_the_reason_and_comes_back() {
 }
 
 #[test]
-fn a_process_that_ended_is_not_up_and_says_how() {
+fn exited_process_reports_its_exit_status() {
     let mut world = serving(HEADFUL, Some("a"));
     world.exit_now();
     let ended = |world: &World| health(world).up() == 0;
@@ -71,16 +71,19 @@ fn a_process_that_ended_is_not_up_and_says_how() {
 }
 
 #[test]
-fn a_service_that_is_asked_says_whether_it_is_ready_and_every_instance_is_seen() {
+fn health_includes_readiness_and_all_instances() {
     let mut world = serving(Setup { notifies_ready: true, instances: 3, ..HEADFUL }, Some("a"));
     let first = world.process.clone();
     let mut second = world.process.clone();
     if let Process::Running { pid, ready, status, .. } = &mut second {
-        (*pid, *ready, *status) = (77, false, Some("warming up".to_owned()));
+        *pid = 77;
+        *ready = false;
+        *status = Some("warming up".to_owned());
     }
     world.instances = vec![first, second.clone()];
     if let Process::Running { ready, status, .. } = &mut world.process {
-        (*ready, *status) = (false, Some("warming up".to_owned()));
+        *ready = false;
+        *status = Some("warming up".to_owned());
     }
     world.notify();
     world.run(secs(1));

@@ -14,7 +14,7 @@ fn end(world: &World) -> Option<&MigrationEnd> {
 }
 
 #[test]
-fn a_migration_is_reported_as_it_starts_and_as_it_ends() {
+fn start_and_end_are_reported() {
     for (exit, reason) in [
         (Exit::Code(0), None),
         (Exit::Code(3), Some("exit code 3")),
@@ -44,7 +44,7 @@ fn a_migration_is_reported_as_it_starts_and_as_it_ends() {
 }
 
 #[test]
-fn a_migration_is_stopped_at_its_deadline() {
+fn migration_is_stopped_at_its_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 5);
     world.run(secs(300));
@@ -62,7 +62,7 @@ fn a_migration_is_stopped_at_its_deadline() {
 }
 
 #[test]
-fn an_end_that_nobody_saw_is_unknown_and_nothing_is_started_again() {
+fn unknown_exit_is_reported_and_not_retried() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 5);
     world.run(secs(5));
@@ -74,7 +74,7 @@ fn an_end_that_nobody_saw_is_unknown_and_nothing_is_started_again() {
 }
 
 #[test]
-fn a_migration_that_the_fleet_knows_to_be_started_is_never_started_without_a_record() {
+fn started_grant_without_a_record_is_unknown() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 5);
     if let Some(grant) = &mut world.assignment.migrate {
@@ -110,7 +110,7 @@ fn nothing_is_started_while_another_migration_runs_here() {
 }
 
 #[test]
-fn a_migration_whose_release_never_comes_is_given_back() {
+fn unstaged_migration_ends_as_not_started() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(700));
@@ -119,12 +119,12 @@ fn a_migration_whose_release_never_comes_is_given_back() {
         Report::MigrationEnded { tail, .. } => Some(&**tail),
         _ => None,
     });
-    assert_eq!(tails.collect::<Vec<_>>(), [""], "it has written nothing");
+    assert_eq!(tails.collect::<Vec<_>>(), [""], "no output");
     assert_eq!(world.acts, [""; 0]);
 }
 
 #[test]
-fn a_lock_that_is_taken_away_before_the_start_is_let_go() {
+fn lock_revoked_before_the_start_runs_nothing() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(5));
@@ -139,7 +139,7 @@ fn a_lock_that_is_taken_away_before_the_start_is_let_go() {
 }
 
 #[test]
-fn an_assignment_from_before_the_grant_takes_no_lock_away_after_a_restart() {
+fn stale_assignment_does_not_revoke_the_lock() {
     for older in [false, true] {
         let mut world = serving(HEADFUL, Some("a"));
         world.revision = 149;
@@ -147,10 +147,8 @@ fn an_assignment_from_before_the_grant_takes_no_lock_away_after_a_restart() {
         world.run(secs(5));
         // The agent died before starting the migration. Its replica lags at first, and shows no lock or an older one.
         let grant = world.assignment.migrate.take();
-        world.assignment.migrate = grant
-            .clone()
-            .filter(|_| older)
-            .map(|grant| MigrationGrant { fence: Fence { revision: Revision(110), ..grant.fence }, ..grant });
+        let older_grant = grant.clone().filter(|_| older);
+        world.assignment.migrate = older_grant.map(|grant| MigrationGrant { fence: fence(110), ..grant });
         world.revision = 120;
         world.crash();
         world.run(secs(5));
@@ -167,7 +165,7 @@ fn an_assignment_from_before_the_grant_takes_no_lock_away_after_a_restart() {
 }
 
 #[test]
-fn an_end_that_was_lost_with_the_old_cluster_is_told_again_from_the_record() {
+fn result_is_reported_again_after_a_recovery() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("b", 5);
     world.run(secs(5));
@@ -184,7 +182,7 @@ fn an_end_that_was_lost_with_the_old_cluster_is_told_again_from_the_record() {
 }
 
 #[test]
-fn what_became_of_another_release_under_the_same_number_or_under_an_older_one_is_no_answer() {
+fn record_of_another_grant_gives_an_unknown_result() {
     for (number, named) in [(5, "c"), (4, "b")] {
         let mut world = serving(HEADFUL, Some("a"));
         world.migrate("b", 5);
@@ -197,21 +195,19 @@ fn what_became_of_another_release_under_the_same_number_or_under_an_older_one_is
         world.run(secs(8));
         let Some(MigrationEnd::Unknown { reason }) = end(&world) else { panic!("{:?}", world.reports) };
         assert!(reason.contains(release("b").id.as_str()), "{reason}");
-        assert_eq!(world.acts, [""; 0], "nothing is started under a number that was used");
+        assert_eq!(world.acts, [""; 0], "a used fence starts nothing");
     }
 }
 
 #[test]
-fn a_host_remembers_the_migrations_that_it_was_granted_each_release_once_and_the_last_64() {
+fn ledger_keeps_the_last_64_migrated_releases() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(!serde_json::to_string(world.host.ledger()).unwrap().contains("migrated_before"));
     let known = |world: &World| {
         let ledger = world.host.ledger();
         let before = ledger.migrated_before.iter().map(|(fence, release)| (*fence, release.clone()));
-        before
-            .chain(ledger.migrated())
-            .map(|(fence, release)| (fence.revision.0, release.id))
-            .collect::<Vec<_>>()
+        let all = before.chain(ledger.migrated());
+        all.map(|(fence, release)| (fence.revision.0, release.id)).collect::<Vec<_>>()
     };
     for (revision, id) in [(5, "b"), (6, "c"), (7, "b"), (8, "b"), (9, "d")] {
         world.migrate(id, revision);
@@ -231,7 +227,7 @@ fn a_host_remembers_the_migrations_that_it_was_granted_each_release_once_and_the
 }
 
 #[test]
-fn a_migration_ends_at_its_deadline_where_nothing_is_served_yet() {
+fn deadline_applies_without_a_running_service() {
     for crashes in [false, true] {
         let mut world = serving(HEADFUL, None);
         world.assignment.policy.deadlines.migrate = secs(605);
@@ -249,7 +245,7 @@ fn a_migration_ends_at_its_deadline_where_nothing_is_served_yet() {
 }
 
 #[test]
-fn what_the_fleet_believes_to_be_started_is_not_started_though_this_host_has_only_just_been_able_to() {
+fn started_grant_does_not_run_after_late_staging() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(5));

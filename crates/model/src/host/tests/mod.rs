@@ -1,19 +1,19 @@
 //! Tests of the host machine against fakes in virtual time, and of its transition table in isolation.
 
-mod ahead;
+mod prestart;
 mod balancer;
 mod batches;
 mod changes;
 mod combine;
 mod crashes;
-mod disorder;
+mod random_faults;
 mod drains;
 mod failures;
 mod freezes;
 mod frozen;
 mod health;
 mod migrations;
-mod outside;
+mod effects;
 mod phases;
 mod process;
 mod refusals;
@@ -21,14 +21,14 @@ mod registrations;
 mod staging;
 mod steady;
 mod stuck;
-mod tellings;
-mod together;
-mod unasked;
+mod reports;
+mod with_fleet;
+mod unavailable_checks;
 mod unused;
 mod verdicts;
 mod waits;
 mod way_back;
-mod words;
+mod status_text;
 mod world;
 
 use std::{collections::BTreeSet, time::Duration};

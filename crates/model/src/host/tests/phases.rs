@@ -37,7 +37,7 @@ fn failure() -> Failure {
 fn walk(mut phase: Phase, conditions: Conditions) -> (Vec<String>, Ending) {
     let mut passed = vec![phase.to_string()];
     loop {
-        match phase.after(Outcome::Done, conditions).expect("done is in turn") {
+        match phase.after(Outcome::Done, conditions).expect("Done should be a valid outcome") {
             Next::Phase(next) => phase = next,
             Next::End(ending) => return (passed, ending),
         }
@@ -46,7 +46,7 @@ fn walk(mut phase: Phase, conditions: Conditions) -> (Vec<String>, Ending) {
 }
 
 #[test]
-fn each_way_passes_its_steps_in_order() {
+fn each_path_runs_its_steps_in_order() {
     let first = || Phase::first(true);
     let (passed, ending) = walk(first(), CONDITIONS);
     assert_eq!(passed, ["leaving", "settling", "stopping", "starting", "probing", "joining", "soaking"]);
@@ -63,7 +63,7 @@ fn each_way_passes_its_steps_in_order() {
 }
 
 #[test]
-fn a_failure_leads_back_from_every_step_after_the_drain() {
+fn failure_reverts_from_every_step() {
     for step in STEPS {
         let next = Phase::Going { step }.after(Outcome::Failed(failure()), CONDITIONS);
         let expected =
@@ -80,7 +80,7 @@ fn a_failure_leads_back_from_every_step_after_the_drain() {
 }
 
 #[test]
-fn giving_up_is_in_turn_only_before_anything_is_stopped() {
+fn giving_up_is_valid_only_before_stopping() {
     for step in STEPS {
         let next = Phase::Going { step }.after(Outcome::GaveUp("slow".into()), CONDITIONS);
         assert_eq!(next.is_ok(), step < Step::Stopping, "{step}");
@@ -90,7 +90,7 @@ fn giving_up_is_in_turn_only_before_anything_is_stopped() {
 }
 
 #[test]
-fn what_is_out_of_turn_is_refused_and_named() {
+fn invalid_transition_is_refused() {
     let refusal =
         Phase::Parked.after(Outcome::Done, CONDITIONS).expect_err("a parked host waits for an operator");
     assert_eq!(refusal.to_string(), "Done is out of turn while parked");
@@ -101,7 +101,7 @@ fn what_is_out_of_turn_is_refused_and_named() {
 }
 
 #[test]
-fn what_runs_in_place_of_the_old_release_is_stopped_only_for_one_that_may_run() {
+fn occupied_abort_reverts_only_with_a_fallback() {
     let aborting = Phase::Aborting { reason: "x".into() };
     let why = RevertReason::Abandoned { reason: "x".into() };
     let leaves = Next::Phase(Phase::Reverting { step: Step::Leaving, why });
@@ -110,7 +110,7 @@ fn what_runs_in_place_of_the_old_release_is_stopped_only_for_one_that_may_run() 
 }
 
 #[test]
-fn parked_hosts_come_back_the_way_they_are_asked_to() {
+fn parked_host_handles_admit_and_revert() {
     let admitted = Phase::Parked.after(Outcome::Admitted, CONDITIONS);
     assert_eq!(admitted, Ok(Next::Phase(Phase::Going { step: Step::Starting })));
     let nothing = Conditions { goal: false, way_back: WayBack::Empty, ..CONDITIONS };
@@ -119,7 +119,7 @@ fn parked_hosts_come_back_the_way_they_are_asked_to() {
 }
 
 #[test]
-fn no_way_leads_back_to_a_release_that_may_not_run() {
+fn barred_release_is_never_restored() {
     let quarantined = Conditions { way_back: BARRED, ..CONDITIONS };
     let first = Conditions { way_back: WayBack::Empty, ..CONDITIONS };
     for step in [Step::Stopping, Step::Starting, Step::Probing, Step::Joining, Step::Soaking] {
@@ -143,7 +143,7 @@ fn no_way_leads_back_to_a_release_that_may_not_run() {
 
 /// A replacement process must pass its probe before it receives requests, even if the host was already registered.
 #[test]
-fn a_process_that_is_gone_is_started_after_the_host_has_left_where_it_may_be_registered() {
+fn lost_process_deregisters_before_restart() {
     for step in STEPS {
         let expected =
             if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Starting };
@@ -159,7 +159,7 @@ fn a_process_that_is_gone_is_started_after_the_host_has_left_where_it_may_be_reg
 }
 
 #[test]
-fn another_release_may_be_wanted_until_one_is_started() {
+fn is_before_start_holds_through_stopping() {
     for step in STEPS {
         assert_eq!(Phase::Going { step }.is_before_start(), step <= Step::Stopping, "{step}");
         assert!(!Phase::Reverting { step, why: RevertReason::Asked }.is_before_start(), "{step}");

@@ -34,7 +34,9 @@ impl World {
     pub(super) fn is_running(&mut self, id: &str, under: Fence) {
         self.pid += 1;
         self.process = running(id.parse().unwrap(), under, self.pid, 0);
-        (self.keep, self.newest, self.started) = (true, Some(under), Timestamp(0));
+        self.keep = true;
+        self.newest = Some(under);
+        self.started = Timestamp(0);
         self.registration =
             if self.setup.headful { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
     }

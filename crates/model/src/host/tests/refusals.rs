@@ -36,7 +36,7 @@ fn trouble(world: &World) -> String {
 }
 
 #[test]
-fn a_keeper_that_is_away_for_a_moment_fails_nothing() {
+fn transient_keeper_errors_are_retried() {
     let mut world = serving(HEADFUL, Some("a"));
     world.injected_errors = vec![
         ("stop", fault(FaultKind::Transient)),
@@ -49,7 +49,7 @@ fn a_keeper_that_is_away_for_a_moment_fails_nothing() {
 }
 
 #[test]
-fn what_cannot_be_started_ends_at_once_and_only_what_cannot_be_run_is_the_releases_fault() {
+fn only_exec_errors_blame_the_release() {
     let permanent = fault(FaultKind::Permanent);
     let exec = Denied::Exec { text: "no interpreter".to_owned() };
     let occupied = Denied::Occupied { text: "z runs".to_owned() };
@@ -72,7 +72,7 @@ fn what_cannot_be_started_ends_at_once_and_only_what_cannot_be_run_is_the_releas
 }
 
 #[test]
-fn a_process_that_is_not_there_once_it_was_started_is_no_word_against_the_release() {
+fn vanished_process_does_not_blame_the_release() {
     let mut world = serving(HEADFUL, Some("a"));
     world.verify_ms = 1_000;
     world.change(Some("a"), Some("b"));
@@ -86,7 +86,7 @@ fn a_process_that_is_not_there_once_it_was_started_is_no_word_against_the_releas
 }
 
 #[test]
-fn what_failed_is_not_kept_running_while_it_cannot_be_stopped() {
+fn failed_release_is_not_kept_running() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     world.change(Some("a"), Some("b"));
@@ -106,10 +106,11 @@ fn what_failed_is_not_kept_running_while_it_cannot_be_stopped() {
 }
 
 #[test]
-fn an_old_release_that_ends_as_soon_as_it_is_started_is_left_to_its_keeper() {
+fn keeper_restarts_a_crashing_old_release() {
     let mut world = serving(HEADFUL, Some("a"));
     let exits = Behaviour { exits: Some((Duration::from_millis(5), 1)), healthy: None, ..GOOD };
-    (world.behaviours, world.verify_ms) = ([("a".into(), exits), ("b".into(), exits)].into(), 30);
+    world.behaviours = [("a".into(), exits), ("b".into(), exits)].into();
+    world.verify_ms = 30;
     world.change(Some("a"), Some("b"));
     assert!(
         world.run_until(secs(60), |world| world.report_count("stuck") == 1),
@@ -123,7 +124,7 @@ fn an_old_release_that_ends_as_soon_as_it_is_started_is_left_to_its_keeper() {
 }
 
 #[test]
-fn a_migration_that_could_not_be_called_is_tried_again_and_started_once() {
+fn failed_migrate_call_is_retried() {
     for denied in [fault(FaultKind::Transient), Denied::Occupied { text: "ask the keeper: no".to_owned() }] {
         let mut world = serving(HEADFUL, Some("a"));
         world.injected_errors = vec![("migrate", denied)];
@@ -139,18 +140,18 @@ fn a_migration_that_could_not_be_called_is_tried_again_and_started_once() {
 }
 
 #[test]
-fn a_migration_of_which_there_is_no_record_is_called_again_after_a_while() {
+fn unrecorded_migrate_call_is_retried() {
     let mut world = serving(HEADFUL, Some("a"));
     world.migrations_forgotten = 1;
     world.migrate("b", 5);
-    let says = "the supervisor has no record of the migration yet; retrying";
-    assert!(world.run_until(secs(2), |world| trouble(world).starts_with(says)), "{}", trouble(&world));
+    let expected_text = "the supervisor has no record of the migration yet; retrying";
+    assert!(world.run_until(secs(2), |world| trouble(world).starts_with(expected_text)), "{}", trouble(&world));
     world.run(secs(10));
     assert_eq!((world.acts.clone(), trouble(&world)), (vec!["migrate b".to_owned()], String::new()));
 }
 
 #[test]
-fn a_migration_that_was_refused_for_good_is_given_back_and_one_that_cannot_be_run_has_failed() {
+fn permanent_migrate_errors_are_not_retried() {
     let stale = "the supervisor has seen fence 1.9, which is newer".to_owned();
     for (denied, expected) in [
         (fault(FaultKind::Permanent), MigrationEnd::NotStarted { reason: "ask the keeper: no".to_owned() }),
@@ -168,7 +169,7 @@ fn a_migration_that_was_refused_for_good_is_given_back_and_one_that_cannot_be_ru
 }
 
 #[test]
-fn a_migration_that_could_not_be_stopped_is_told_to_stop_again() {
+fn failed_migration_stop_is_retried() {
     for denied in [
         fault(FaultKind::Transient),
         Denied::Stale { newest: fence(9) },

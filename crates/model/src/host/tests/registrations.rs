@@ -22,23 +22,24 @@ fn run_to(act: &str, b: Behaviour) -> World {
 }
 
 #[test]
-fn what_another_undoes_is_asked_for_again_after_a_while() {
+fn undone_leave_or_join_is_repeated() {
     let mut world = run_to("leave", GOOD);
     world.registration = Registration::Joined(Timestamp(0));
-    assert!(!world.run_until(secs(8), |world| world.acts != ["leave"]), "it may take a moment");
+    assert!(!world.run_until(secs(8), |world| world.acts != ["leave"]), "repeated too early");
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.acts, ["leave", "leave", "stop", "start b", "join"]);
 
     for registration in [Registration::Absent, Registration::Left(Timestamp(1_000_000))] {
         let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..GOOD });
-        (world.registration, world.drain) = (registration, secs(3_600));
+        world.registration = registration;
+        world.drain = secs(3_600);
         assert!(world.run_until(secs(60), settled), "{registration:?}: {:?}", world.host.sighting(world.now));
         assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
     }
 }
 
 #[test]
-fn what_takes_its_time_is_asked_for_once() {
+fn slow_leave_or_join_is_not_repeated() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(60);
     world.set_behaviour("b", Behaviour { in_service: Some(secs(60)), ..GOOD });
@@ -47,11 +48,12 @@ fn what_takes_its_time_is_asked_for_once() {
 }
 
 #[test]
-fn a_drain_has_its_time_from_its_beginning_and_a_join_from_the_registration() {
+fn api_outage_extends_join_but_not_drain_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     let began = world.now;
     let limit = world.assignment.policy.deadlines.drain;
-    (world.drain, world.api_down_until) = (secs(3_600), began + secs(200));
+    world.drain = secs(3_600);
+    world.api_down_until = began + secs(200);
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(900), |world| world.report_count("draining > aborting") == 1));
     let took = world.now.since(began);
@@ -67,7 +69,7 @@ fn a_drain_has_its_time_from_its_beginning_and_a_join_from_the_registration() {
 }
 
 #[test]
-fn an_agent_that_is_killed_while_its_host_joins_again_leaves_the_old_process_alone() {
+fn agent_crash_during_rejoin_keeps_the_old_process() {
     let mut world = serving(HEADFUL, Some("a"));
     let before = world.process.clone();
     world.drain = secs(3_600);
@@ -84,7 +86,7 @@ fn an_agent_that_is_killed_while_its_host_joins_again_leaves_the_old_process_alo
 
 /// A soak fails only after several failed checks, which are spread over time.
 #[test]
-fn a_moment_in_which_it_is_not_well_ends_no_soak() {
+fn brief_unhealthiness_does_not_fail_a_soak() {
     let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     for (by_probe, tenth) in [true, false].into_iter().flat_map(|by| (0..60).map(move |at| (by, at))) {
         let mut world = run_to("join", GOOD);
@@ -109,7 +111,7 @@ fn a_moment_in_which_it_is_not_well_ends_no_soak() {
 
 /// Near the deadline, the poll interval has grown to 2 s.
 #[test]
-fn what_happens_shortly_before_a_deadline_is_seen() {
+fn success_just_before_a_deadline_is_detected() {
     let deadlines = Policy::default().deadlines;
     for ms in (100..2_000).step_by(190) {
         let before = Duration::from_millis(ms);
@@ -122,7 +124,7 @@ fn what_happens_shortly_before_a_deadline_is_seen() {
 }
 
 #[test]
-fn what_has_left_though_nobody_let_it_is_stopped_all_the_same() {
+fn absent_target_stops_despite_a_failing_leave() {
     let mut world = serving(HEADFUL, Some("a"));
     world.leave_fault = Some(FaultKind::Throttled);
     world.registration = Registration::Absent;
@@ -131,9 +133,10 @@ fn what_has_left_though_nobody_let_it_is_stopped_all_the_same() {
 }
 
 #[test]
-fn a_process_that_is_gone_has_nothing_to_drain() {
+fn exited_process_skips_the_drain() {
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.keep) = (secs(300), false);
+    world.drain = secs(300);
+    world.keep = false;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
     world.exit_now();
@@ -141,7 +144,7 @@ fn a_process_that_is_gone_has_nothing_to_drain() {
 }
 
 #[test]
-fn asked_to_go_back_where_the_old_release_may_not_run_it_does_so_only_while_it_runs_still() {
+fn revert_without_fallback_works_only_before_stop() {
     let asked = |world: &mut World| {
         let given = world.assignment.change.clone().unwrap();
         world.grant(ChangeGrant { revert: true, ..given });

@@ -28,13 +28,13 @@ fn ids(ids: &[&str]) -> BTreeSet<ReleaseId> {
     ids.iter().map(|id| release(id).id).collect()
 }
 
-fn wants(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
+fn request_staging(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
     let stage = stage.iter().map(|id| release(id)).collect();
     let assignment = Box::new(ServiceAssignment { stage, ..idle_assignment(None) });
     host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2))
 }
 
-fn asked(effects: &[Effect]) -> Option<Ticket> {
+fn listing(effects: &[Effect]) -> Option<Ticket> {
     effects.iter().find_map(|effect| match effect {
         Effect::QueryStaged { ticket } => Some(*ticket),
         _ => None,
@@ -56,49 +56,49 @@ fn collecting(effects: &[Effect]) -> Option<Ticket> {
 }
 
 /// Asserts that the stale response is dropped, and that the response to a second query is used.
-fn assert_asked_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&str]) {
+fn assert_listed_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&str]) {
     let read = Event::StagedRead { ticket: query, result: Ok(ids(before)) };
     let effects = host.handle(read, Timestamp(9));
-    assert_eq!((asked(&effects).is_some(), staging(&effects)), (true, None), "{effects:?}");
+    assert_eq!((listing(&effects).is_some(), staging(&effects)), (true, None), "{effects:?}");
     assert_eq!(host.sighting(Timestamp(9)).staged, ids(now));
-    let ticket = asked(&effects).unwrap();
+    let ticket = listing(&effects).unwrap();
     let effects = host.handle(Event::StagedRead { ticket, result: Ok(ids(now)) }, Timestamp(10));
-    assert_eq!((asked(&effects), host.sighting(Timestamp(10)).staged), (None, ids(now)));
+    assert_eq!((listing(&effects), host.sighting(Timestamp(10)).staged), (None, ids(now)));
 }
 
 #[test]
-fn what_was_staged_while_the_store_was_asked_is_not_staged_again() {
+fn staging_invalidates_a_pending_listing() {
     for more in [&["x"][..], &["x", "y"][..]] {
         let mut host = host_with_staged(&[]);
-        let mut effects = wants(&mut host, more);
-        let query = asked(&effects).expect("it asks what it has");
+        let mut effects = request_staging(&mut host, more);
+        let query = listing(&effects).expect("the host should list the store");
         for _ in more {
-            let ticket = staging(&effects).expect("it stages");
+            let ticket = staging(&effects).expect("the host should stage");
             effects = host.handle(Event::StageEnded { ticket, result: Ok(()) }, Timestamp(3));
         }
-        assert_asked_again(&mut host, query, &[], more);
+        assert_listed_again(&mut host, query, &[], more);
     }
 }
 
 #[test]
-fn what_was_collected_while_the_store_was_asked_is_not_here() {
+fn collection_invalidates_a_pending_listing() {
     for gone in [&["x"][..], &["x", "y"][..]] {
         let mut host = host_with_staged(&["a", "x", "y"]);
-        let query = asked(&wants(&mut host, &[])).expect("it asks what it has");
+        let query = listing(&request_staging(&mut host, &[])).expect("the host should list the store");
         for id in gone {
             host.calls.collect.schedule(Timestamp(3));
             let effects = host.handle(Event::DeadlinePassed, Timestamp(3));
-            let ticket = collecting(&effects).expect("it collects");
+            let ticket = collecting(&effects).expect("the host should collect");
             let result = Ok(vec![release(id).id]);
             let _ = host.handle(Event::Collected { ticket, result }, Timestamp(4));
         }
         let left: Vec<&str> = ["a", "x", "y"].into_iter().filter(|id| !gone.contains(id)).collect();
-        assert_asked_again(&mut host, query, &["a", "x", "y"], &left);
+        assert_listed_again(&mut host, query, &["a", "x", "y"], &left);
     }
 }
 
 #[test]
-fn a_new_signature_ends_the_pause_also_when_it_comes_during_an_attempt() {
+fn new_signature_skips_the_backoff() {
     use crate::{
         host::{FaultKind, ObservedFault},
         signature::Signature,

@@ -12,7 +12,7 @@ use crate::{
 };
 
 #[test]
-fn a_restarted_agent_finds_the_process_again() {
+fn restarted_agent_finds_the_process_again() {
     let mut world = serving(HEADFUL, Some("a"));
     let pid = world.host.sighting(world.now).pid;
     world.crash();
@@ -23,7 +23,7 @@ fn a_restarted_agent_finds_the_process_again() {
 }
 
 #[test]
-fn after_a_reboot_it_serves_again_without_asking_anyone() {
+fn reboot_restores_service_without_the_fleet() {
     for setup in [HEADFUL, HEADLESS, BARE] {
         let mut world = serving(setup, Some("a"));
         world.partitioned = true;
@@ -33,12 +33,12 @@ fn after_a_reboot_it_serves_again_without_asking_anyone() {
         assert_eq!(world.host.sighting(world.now).availability, Availability::In, "{setup:?}");
         world.exit_now();
         world.run(secs(5));
-        assert_eq!(world.running(), Some("a"), "{setup:?}: the keeper was told to keep it");
+        assert_eq!(world.running(), Some("a"), "{setup:?}: the keeper restarts it");
     }
 }
 
 #[test]
-fn after_a_reboot_it_serves_again_though_the_balancer_does_not_answer() {
+fn reboot_restores_service_without_the_balancer() {
     let mut world = serving(HEADFUL, Some("a"));
     world.api_down_until = world.now + secs(300);
     world.reboot();
@@ -49,7 +49,7 @@ fn after_a_reboot_it_serves_again_though_the_balancer_does_not_answer() {
 }
 
 #[test]
-fn a_return_that_the_agent_did_not_live_to_see_is_ended_by_the_next_one() {
+fn return_to_service_survives_an_agent_crash() {
     let mut world = serving(HEADFUL, Some("a"));
     world.registration = Registration::Absent;
     world.reboot();
@@ -61,7 +61,7 @@ fn a_return_that_the_agent_did_not_live_to_see_is_ended_by_the_next_one() {
 }
 
 #[test]
-fn an_exit_is_reported_with_its_output_and_so_is_the_return() {
+fn exit_and_recovery_are_reported() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
     world.exit_now();
@@ -75,7 +75,7 @@ fn an_exit_is_reported_with_its_output_and_so_is_the_return() {
 }
 
 #[test]
-fn flapping_while_cut_off_leaves_the_last_word_only() {
+fn flapping_reports_coalesce_during_a_partition() {
     let mut world = serving(HEADFUL, Some("a"));
     world.partitioned = true;
     for _ in 0..20 {
@@ -99,7 +99,7 @@ fn three_failed_probes_put_a_host_out() {
 }
 
 #[test]
-fn what_is_started_anew_after_a_freeze_may_take_its_time() {
+fn slow_restart_after_a_freeze_is_not_blamed() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("a", Behaviour { healthy: Some(secs(100)), ..GOOD });
     world.freeze(secs(30), secs(0));
@@ -118,7 +118,7 @@ fn what_is_started_anew_after_a_freeze_may_take_its_time() {
 }
 
 #[test]
-fn an_answer_of_the_process_before_is_none_of_the_next_one() {
+fn probe_of_the_previous_process_is_ignored() {
     for after in (0..6_000).step_by(100) {
         let mut world = serving(HEADFUL, Some("a"));
         world.probe_ms = 250;
@@ -133,7 +133,7 @@ fn an_answer_of_the_process_before_is_none_of_the_next_one() {
 }
 
 #[test]
-fn a_host_that_someone_deregistered_is_reported_and_not_registered_again() {
+fn external_deregistration_is_reported_not_undone() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
     world.registration = Registration::Absent;
@@ -145,32 +145,32 @@ fn a_host_that_someone_deregistered_is_reported_and_not_registered_again() {
 }
 
 #[test]
-fn an_answer_that_others_were_given_counts_no_longer_than_one_of_its_own() {
-    for asked in (0..10_000).step_by(500) {
+fn cached_health_does_not_delay_detection() {
+    for delay in (0..10_000).step_by(500) {
         let mut world = serving(HEADFUL, Some("a"));
         let reads = world.standing_read;
-        world.run(Duration::from_millis(asked));
+        world.run(Duration::from_millis(delay));
         world.cached_standing = Some((world.now, TargetHealth::InService));
         world.registration = Registration::Absent;
-        let found_out = world.run_until(secs(13), |world| world.report_names() == ["out"]);
-        assert!(found_out, "others asked after {asked} ms");
-        assert!(world.standing_read <= reads + 3, "others asked after {asked} ms");
+        let detected = world.run_until(secs(13), |world| world.report_names() == ["out"]);
+        assert!(detected, "cached after {delay} ms");
+        assert!(world.standing_read <= reads + 3, "cached after {delay} ms");
     }
 }
 
 #[test]
-fn one_bad_answer_that_others_were_given_is_not_read_twice() {
-    for asked in (0..10_000).step_by(500) {
+fn cached_bad_reading_counts_once() {
+    for delay in (0..10_000).step_by(500) {
         let mut world = serving(HEADFUL, Some("a"));
-        world.run(Duration::from_millis(asked));
+        world.run(Duration::from_millis(delay));
         world.cached_standing = Some((world.now, TargetHealth::Initial));
         world.run(secs(30));
-        assert_eq!(world.report_names(), [""; 0], "others asked after {asked} ms");
+        assert_eq!(world.report_names(), [""; 0], "cached after {delay} ms");
     }
 }
 
 #[test]
-fn a_host_that_changes_or_has_just_changed_asks_for_itself() {
+fn changing_host_bypasses_the_health_cache() {
     let mut world = serving(HEADFUL, Some("a"));
     // A cached response that never expires.
     world.cached_standing = Some((Timestamp(u64::MAX), TargetHealth::Absent));
@@ -181,7 +181,7 @@ fn a_host_that_changes_or_has_just_changed_asks_for_itself() {
 }
 
 #[test]
-fn what_the_fleet_believes_wrongly_is_set_right() {
+fn host_corrects_the_fleets_view() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
     world.assignment.availability = Availability::Unknown;
@@ -196,7 +196,7 @@ fn what_the_fleet_believes_wrongly_is_set_right() {
 }
 
 #[test]
-fn an_older_assignment_is_dropped() {
+fn older_assignment_is_dropped() {
     let mut world = serving(HEADFUL, Some("a"));
     let mut older = world.assignment.clone();
     older.change = Some(grant(5, Some("a"), Some("b")));
@@ -208,7 +208,7 @@ fn an_older_assignment_is_dropped() {
 }
 
 #[test]
-fn a_grant_that_was_begun_once_is_not_begun_again() {
+fn used_grant_is_ignored() {
     let mut world = serving(HEADFUL, Some("a"));
     world.grant(grant(1, Some("a"), Some("b")));
     world.run(secs(20));
@@ -216,7 +216,7 @@ fn a_grant_that_was_begun_once_is_not_begun_again() {
 }
 
 #[test]
-fn news_that_were_overtaken_are_dropped() {
+fn stale_observation_is_dropped() {
     let mut world = serving(HEADFUL, Some("a"));
     world.exit_now();
     world.run(secs(5));
@@ -235,7 +235,7 @@ fn news_that_were_overtaken_are_dropped() {
 }
 
 #[test]
-fn wanted_releases_are_staged_one_after_the_other_and_again_after_a_fault() {
+fn releases_are_staged_in_turn_and_retried() {
     let mut world = serving(HEADFUL, Some("a"));
     world.stage_faults = 2;
     world.assignment.stage = vec![release("x"), release("y")];
@@ -247,7 +247,7 @@ fn wanted_releases_are_staged_one_after_the_other_and_again_after_a_fault() {
 }
 
 #[test]
-fn a_release_that_is_here_already_is_reported_and_not_fetched() {
+fn staged_release_is_reported_without_a_fetch() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.stage = vec![release("c")];
     world.assign();
@@ -256,7 +256,7 @@ fn a_release_that_is_here_already_is_reported_and_not_fetched() {
 }
 
 #[test]
-fn a_release_that_is_wanted_once_more_is_reported_at_once() {
+fn release_wanted_again_is_reported_at_once() {
     let mut world = serving(HEADFUL, Some("a"));
     for _ in 0..2 {
         world.assignment.stage = vec![release("c")];
@@ -272,14 +272,14 @@ fn a_release_that_is_wanted_once_more_is_reported_at_once() {
 }
 
 #[test]
-fn a_change_whose_end_was_lost_with_the_old_cluster_is_told_again() {
-    for (number, to, told) in [(1, "a", "changed"), (1, "b", "abandoned"), (0, "b", "abandoned")] {
+fn change_result_is_resent_after_a_recovery() {
+    for (number, to, expected) in [(1, "a", "changed"), (1, "b", "abandoned"), (0, "b", "abandoned")] {
         let mut world = serving(HEADFUL, Some("a"));
         world.grant(ChangeGrant { phase: PhaseKind::Soaking, ..grant(number, Some("z"), Some(to)) });
         world.run(secs(8));
         assert_eq!(
             world.report_names().first().map(String::as_str),
-            Some(told),
+            Some(expected),
             "granted to go to {to}, serves a"
         );
         assert_eq!(world.acts, [""; 0], "nothing is done under a grant that was used up");
@@ -287,16 +287,16 @@ fn a_change_whose_end_was_lost_with_the_old_cluster_is_told_again() {
 }
 
 #[test]
-fn the_end_of_a_change_is_told_once_while_the_fleet_takes_note() {
+fn change_result_is_reported_once() {
     let mut world = serving(HEADFUL, Some("a"));
     world.grant(grant(5, Some("a"), Some("b")));
     world.run(secs(120));
-    let ends = world.report_names().iter().filter(|told| *told == "changed").count();
+    let ends = world.report_names().iter().filter(|name| *name == "changed").count();
     assert_eq!(ends, 1, "{:?}", world.report_names());
 }
 
 #[test]
-fn a_host_that_has_lost_a_release_says_so_when_it_learns_that_it_is_wanted() {
+fn lost_release_is_reported_and_refetched() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.staged = ["b".parse().unwrap()].into();
     world.staged.remove(&release("b").id);
@@ -311,7 +311,7 @@ fn a_host_that_has_lost_a_release_says_so_when_it_learns_that_it_is_wanted() {
 }
 
 #[test]
-fn a_grant_for_a_release_that_was_lost_meanwhile_disturbs_nothing() {
+fn grant_for_a_lost_release_is_abandoned() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.stage = vec![release("b")];
     world.assignment.staged = ["b".parse().unwrap()].into();

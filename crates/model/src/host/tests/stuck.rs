@@ -7,15 +7,15 @@ use super::{
 use crate::host::{Denied, FaultKind, ObservedFault, Phase, Process};
 
 /// The error that leaves these hosts stuck.
-const WHY: &str = "run a: no such file";
+const STUCK_REASON: &str = "run a: no such file";
 
 /// A host that failed to start `a` in a rollback, and keeps retrying.
 fn stuck(setup: Setup, a: Behaviour) -> World {
-    denied(setup, a, vec![])
+    stuck_with_errors(setup, a, vec![])
 }
 
 /// Like `stuck`, but the next attempts also fail, with the given errors.
-fn denied(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
+fn stuck_with_errors(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     let mut world = serving(setup, Some("a"));
     world.set_behaviour("a", a);
     world.set_behaviour(
@@ -25,8 +25,8 @@ fn denied(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.acts.iter().any(|act| act == "start b");
     assert!(world.run_until(secs(60), started), "{:?}", world.acts);
-    let first = Denied::Exec { text: WHY.into() };
-    world.injected_errors = [first].into_iter().chain(again).map(|no| ("start", no)).collect();
+    let first = Denied::Exec { text: STUCK_REASON.into() };
+    world.injected_errors = [first].into_iter().chain(again).map(|error| ("start", error)).collect();
     assert!(
         world.run_until(secs(60), |world| world.report_count("stuck") == 1),
         "{:?}",
@@ -39,7 +39,7 @@ fn fault() -> ObservedFault {
     ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() }
 }
 
-fn why(world: &World) -> Option<&str> {
+fn stuck_reason(world: &World) -> Option<&str> {
     match &world.host.ledger().change.as_ref()?.phase {
         Phase::Stuck { failure, .. } => Some(&failure.reason),
         _ => None,
@@ -54,56 +54,56 @@ fn waits_for(world: &World) -> String {
     world.host.sighting(world.now).waits_for.unwrap_or_default()
 }
 
-fn goes_back(world: &mut World, about: &str) {
+fn assert_reverts(world: &mut World, case: &str) {
     let back = |world: &World| world.report_count("reverted") == 1;
-    assert!(world.run_until(secs(60), back), "{about}: {}", waits_for(world));
-    assert_eq!(world.running(), Some("a"), "{about}");
+    assert!(world.run_until(secs(60), back), "{case}: {}", waits_for(world));
+    assert_eq!(world.running(), Some("a"), "{case}");
 }
 
 #[test]
-fn a_stuck_host_waits_for_its_old_release_without_a_deadline_and_says_why_it_is_stuck() {
+fn stuck_host_waits_for_health_without_a_deadline() {
     let late = Behaviour { in_service: Some(secs(400)), ..GOOD };
     let slow = Behaviour { healthy: Some(secs(400)), ..GOOD };
-    for (about, a, waits) in [
+    for (case, a, waits) in [
         ("the probe", slow, "the probe to pass"),
         ("the balancer", late, "the balancer to report it in service"),
     ] {
         let mut world = stuck(HEADFUL, a);
         world.run(secs(300));
-        assert_eq!((why(&world), waits_for(&world).as_str()), (Some(WHY), waits), "{about}");
+        assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), waits), "{case}");
         let since = world.host.sighting(world.now).since;
-        assert!(since >= secs(290), "{about}: it is one wait, and not several: {since:?}");
+        assert!(since >= secs(290), "{case}: the wait was restarted: {since:?}");
         world.run(secs(100));
-        goes_back(&mut world, about);
+        assert_reverts(&mut world, case);
     }
 }
 
 #[test]
-fn a_stuck_host_waits_for_a_probe_that_cannot_be_made_without_a_deadline() {
+fn stuck_host_waits_for_an_unrunnable_probe() {
     let mut world = stuck(HEADFUL, GOOD);
     world.keeper_is_silent = true;
     world.run(secs(300));
-    assert_eq!((why(&world), waits_for(&world).as_str()), (Some(WHY), "the probe to pass"));
+    assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), "the probe to pass"));
     assert!(world.host.sighting(world.now).since >= secs(290));
     world.keeper_is_silent = false;
-    goes_back(&mut world, "the probe is made again");
+    assert_reverts(&mut world, "the probe is made again");
 }
 
 #[test]
-fn a_stuck_host_tries_to_start_its_old_release_without_a_deadline_and_not_at_the_speed_of_its_supervisor() {
-    for (no, least) in [(Denied::Fault(fault()), 40), (Denied::Exec { text: "run a: again".into() }, 8)] {
-        let mut world = denied(HEADFUL, GOOD, vec![no.clone(); 500]);
+fn stuck_host_retries_the_start_with_backoff() {
+    for (error, min_tries) in [(Denied::Fault(fault()), 40), (Denied::Exec { text: "run a: again".into() }, 8)] {
+        let mut world = stuck_with_errors(HEADFUL, GOOD, vec![error.clone(); 500]);
         world.run(secs(300));
-        assert_eq!(why(&world), Some(WHY), "{no:?}");
+        assert_eq!(stuck_reason(&world), Some(STUCK_REASON), "{error:?}");
         let tries = 500 - world.injected_errors.len();
-        assert!(least <= tries && tries < 100, "{no:?}: {tries} times");
+        assert!(min_tries <= tries && tries < 100, "{error:?}: {tries} times");
         world.injected_errors.clear();
-        goes_back(&mut world, "it can be started");
+        assert_reverts(&mut world, "it can be started");
     }
 }
 
 #[test]
-fn a_stuck_host_that_may_not_go_back_stops_what_failed_without_a_deadline() {
+fn stuck_host_without_fallback_retries_the_stop() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
@@ -112,31 +112,31 @@ fn a_stuck_host_that_may_not_go_back_stops_what_failed_without_a_deadline() {
         "{:?}",
         world.report_names()
     );
-    let first = why(&world).map(str::to_owned);
+    let first = stuck_reason(&world).map(str::to_owned);
     world.supervisor_is_gone = true;
     world.run(secs(600));
-    assert_eq!((why(&world).map(str::to_owned), world.running()), (first, Some("b")));
+    assert_eq!((stuck_reason(&world).map(str::to_owned), world.running()), (first, Some("b")));
     assert_eq!(step(&world), Some(crate::host::Step::Stopping));
     let since = world.host.sighting(world.now).since;
-    assert!(since >= secs(500), "it is one wait, and not several: {since:?}");
+    assert!(since >= secs(500), "the wait was restarted: {since:?}");
     world.supervisor_is_gone = false;
     assert!(world.run_until(secs(60), |world| world.running().is_none()), "{}", waits_for(&world));
 }
 
 #[test]
-fn what_the_keeper_of_a_stuck_host_loses_is_started_again_and_is_not_why_it_is_stuck() {
-    let mut world = denied(HEADFUL, GOOD, vec![Denied::Fault(fault())]);
+fn lost_process_restarts_and_keeps_the_stuck_reason() {
+    let mut world = stuck_with_errors(HEADFUL, GOOD, vec![Denied::Fault(fault())]);
     world.clear_history();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
     world.notify();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a", "start a"]), "{:?}", world.acts);
-    assert_eq!(why(&world), Some(WHY));
-    goes_back(&mut world, "started twice");
+    assert_eq!(stuck_reason(&world), Some(STUCK_REASON));
+    assert_reverts(&mut world, "started twice");
 }
 
 #[test]
-fn an_old_release_that_ends_while_a_stuck_host_soaks_begins_again_with_the_probe() {
+fn exit_during_soak_returns_to_probing() {
     let mut world = stuck(HEADFUL, GOOD);
     let soaks = |world: &World| step(world) == Some(crate::host::Step::Soaking);
     assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
@@ -144,12 +144,12 @@ fn an_old_release_that_ends_while_a_stuck_host_soaks_begins_again_with_the_probe
     world.exit_now();
     let ended = world.now;
     assert!(world.run_until(secs(2), |world| !soaks(world)), "{}", waits_for(&world));
-    goes_back(&mut world, "it ended once");
+    assert_reverts(&mut world, "it ended once");
     assert!(ended + Policy::default().soak <= world.now, "it soaked for {:?}", world.now.since(ended));
 }
 
 #[test]
-fn a_stuck_host_that_is_frozen_again_and_again_soaks_on() {
+fn stuck_host_keeps_soaking_through_freezes() {
     let mut world = stuck(BARE, GOOD);
     let soaks = |world: &World| step(world) == Some(crate::host::Step::Soaking);
     assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
@@ -157,12 +157,12 @@ fn a_stuck_host_that_is_frozen_again_and_again_soaks_on() {
         world.freeze(secs(10), secs(0));
         world.run(Duration::from_millis(100));
     }
-    assert!(soaks(&world) && why(&world) == Some(WHY), "{}: {:?}", waits_for(&world), why(&world));
-    goes_back(&mut world, "frozen again and again");
+    assert!(soaks(&world) && stuck_reason(&world) == Some(STUCK_REASON), "{}: {:?}", waits_for(&world), stuck_reason(&world));
+    assert_reverts(&mut world, "frozen again and again");
 }
 
 #[test]
-fn a_stuck_host_that_is_about_to_join_leaves_before_it_begins_anew() {
+fn new_grant_during_a_join_deregisters_first() {
     // The registration was requested but has not taken effect, so the balancer still reports the target as absent.
     for waits in [0, 200] {
         let mut world = stuck(HEADFUL, GOOD);
@@ -179,7 +179,7 @@ fn a_stuck_host_that_is_about_to_join_leaves_before_it_begins_anew() {
 }
 
 #[test]
-fn what_a_host_is_to_come_back_with_and_its_store_has_lost_is_fetched_again() {
+fn lost_fallback_release_is_refetched() {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour(
         "b",
@@ -200,8 +200,8 @@ fn what_a_host_is_to_come_back_with_and_its_store_has_lost_is_fetched_again() {
     world.assign();
     world.run(Duration::from_millis(100));
     let first = world.host.required_releases().next().map(|release| release.id.as_str());
-    assert_eq!(first, Some("a"), "before anything else: it is out without it");
-    goes_back(&mut world, "in the middle of a change");
+    assert_eq!(first, Some("a"), "the fallback is fetched first");
+    assert_reverts(&mut world, "in the middle of a change");
     // After a reboot, with the fleet and the balancer unreachable (P8).
     let mut world = serving(HEADFUL, Some("a"));
     world.partitioned = true;

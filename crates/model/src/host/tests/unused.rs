@@ -15,21 +15,21 @@ fn unused_while(phase: PhaseKind) -> World {
     let mut world = serving(HEADFUL, Some("a"));
     world.set_behaviour("b", Behaviour { in_service: Some(secs(20)), ..GOOD });
     world.change(Some("a"), Some("b"));
-    let there = |world: &World| world.host.sighting(world.now).phase == phase;
-    assert!(world.run_until(secs(60), there), "it never was {phase:?}");
+    let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
+    assert!(world.run_until(secs(60), in_phase), "never reached {phase:?}");
     world.unused_until = world.now + secs(3_600);
     world
 }
 
 #[test]
-fn a_host_that_gets_nothing_waits_where_it_is_says_why_and_goes_on_by_itself() {
+fn unused_target_waits_without_a_deadline() {
     for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
         let mut world = unused_while(phase);
         world.run(secs(3_590));
         let sighting = world.host.sighting(world.now);
         assert_eq!(sighting.phase, phase, "{:?}", world.report_names());
-        let says = "the balancer says it gets no requests (no listener)";
-        assert_eq!(sighting.trouble.as_deref(), Some(says), "{phase:?}");
+        let expected_text = "the balancer says it gets no requests (no listener)";
+        assert_eq!(sighting.trouble.as_deref(), Some(expected_text), "{phase:?}");
         assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to report it in service"), "{phase:?}");
         // The 20 s of health checks that follow do not count as soaked either.
         assert!(world.run_until(secs(60), settled), "{phase:?}: {:?}", world.host.sighting(world.now));
@@ -39,7 +39,7 @@ fn a_host_that_gets_nothing_waits_where_it_is_says_why_and_goes_on_by_itself() {
 }
 
 #[test]
-fn what_the_balancer_finds_unhealthy_afterwards_has_failed_once_it_had_its_time() {
+fn join_deadline_restarts_once_the_target_is_used() {
     for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
         let mut world = unused_while(phase);
         world.run(secs(600));
@@ -57,7 +57,7 @@ fn what_the_balancer_finds_unhealthy_afterwards_has_failed_once_it_had_its_time(
 }
 
 #[test]
-fn a_host_that_gets_nothing_goes_back_when_it_is_asked_to() {
+fn unused_target_can_be_reverted() {
     let mut world = unused_while(PhaseKind::Joining);
     world.run(secs(300));
     let given = world.assignment.change.clone().unwrap();

@@ -19,8 +19,8 @@ fn settled(world: &World) -> bool {
 fn run_to(setup: Setup, phase: PhaseKind) -> World {
     let mut world = serving(setup, Some("a"));
     world.change(Some("a"), Some("b"));
-    let there = |world: &World| world.host.sighting(world.now).phase == phase;
-    assert!(world.run_until(secs(300), there), "it never was {phase:?}");
+    let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
+    assert!(world.run_until(secs(300), in_phase), "never reached {phase:?}");
     world
 }
 
@@ -36,13 +36,13 @@ fn waits_for(world: &World) -> String {
 }
 
 #[test]
-fn a_release_whose_probe_fails_again_while_it_soaks_has_failed_also_in_the_last_moment() {
+fn probe_failure_during_soak_fails_the_release() {
     for after_ms in [500, 3_500] {
         let mut world = run_to(HEADLESS, PhaseKind::Soaking);
         world.run(Duration::from_millis(after_ms));
         world.set_behaviour("b", UNHEALTHY);
         assert!(world.run_until(secs(60), settled), "{}", waits_for(&world));
-        let failure = failure(&world).expect("it failed");
+        let failure = failure(&world).expect("a failure should be reported");
         assert_eq!((failure.phase, failure.cause), (PhaseKind::Soaking, Cause::Release), "{after_ms}");
         assert_eq!(failure.reason, "the probe failed again after it had passed: connection refused");
         assert_eq!(world.running(), Some("a"));
@@ -50,7 +50,7 @@ fn a_release_whose_probe_fails_again_while_it_soaks_has_failed_also_in_the_last_
 }
 
 #[test]
-fn another_process_than_the_one_that_was_started_is_no_word_for_or_against_the_release() {
+fn foreign_process_does_not_blame_the_release() {
     let exited = |id: &str, under| Process::Exited {
         release: release(id).id,
         fence: under,
@@ -68,7 +68,8 @@ fn another_process_than_the_one_that_was_started_is_no_word_for_or_against_the_r
     .enumerate()
     {
         let mut world = run_to(HEADFUL, PhaseKind::Joining);
-        (world.process, world.keep) = (other, false);
+        world.process = other;
+        world.keep = false;
         world.notify();
         assert!(world.run_until(secs(5), |world| failure(world).is_some()), "{at}: {}", waits_for(&world));
         let failure = failure(&world).unwrap();
@@ -80,7 +81,7 @@ fn another_process_than_the_one_that_was_started_is_no_word_for_or_against_the_r
 }
 
 #[test]
-fn a_release_that_ends_before_its_start_is_answered_has_failed_while_it_was_started() {
+fn exit_before_the_start_reply_fails_in_starting() {
     let mut world = serving(HEADFUL, Some("a"));
     world.verify_ms = 30;
     world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
@@ -92,11 +93,11 @@ fn a_release_that_ends_before_its_start_is_answered_has_failed_while_it_was_star
 }
 
 #[test]
-fn a_start_that_is_never_answered_well_ends_at_its_deadline() {
+fn failing_start_call_times_out() {
     let mut world = serving(HEADFUL, Some("a"));
-    let no =
+    let error =
         || Denied::Fault(ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
-    world.injected_errors = (0..200).map(|_| ("start", no())).collect();
+    world.injected_errors = (0..200).map(|_| ("start", error())).collect();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(90), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -107,7 +108,7 @@ fn a_start_that_is_never_answered_well_ends_at_its_deadline() {
 /// A stuck host whose keeper has just lost its process.
 fn stuck_without_its_process() -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    (world.behaviours) = [("a".into(), UNHEALTHY), ("b".into(), UNHEALTHY)].into();
+    world.behaviours = [("a".into(), UNHEALTHY), ("b".into(), UNHEALTHY)].into();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(10));
@@ -119,14 +120,14 @@ fn stuck_without_its_process() -> World {
 }
 
 #[test]
-fn a_stuck_host_says_why_and_starts_what_its_keeper_has_lost() {
+fn stuck_host_restarts_a_lost_process() {
     let mut world = stuck_without_its_process();
     assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
     assert_eq!((world.acts.clone(), world.running()), (vec!["start a".into(), "join".into()], Some("a")));
 }
 
 #[test]
-fn a_stuck_host_starts_again_what_its_keeper_loses_as_soon_as_it_has_started_it() {
+fn stuck_host_restarts_a_process_lost_twice() {
     let mut world = stuck_without_its_process();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
@@ -139,7 +140,7 @@ fn a_stuck_host_starts_again_what_its_keeper_loses_as_soon_as_it_has_started_it(
 }
 
 #[test]
-fn why_a_host_could_not_go_back_is_seen() {
+fn status_shows_why_the_rollback_failed() {
     let mut world = serving(HEADFUL, Some("a"));
     let given = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
     world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
@@ -151,11 +152,11 @@ fn why_a_host_could_not_go_back_is_seen() {
 }
 
 #[test]
-fn a_soak_says_how_long_it_lasts_at_most_and_then_what_it_waits_for() {
+fn status_shows_the_remaining_soak_time() {
     let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     assert_eq!(waits_for(&world), "the soak to end, up to 5s left");
     world.run(Duration::from_millis(700));
-    assert_eq!(waits_for(&world), "the soak to end, up to 5s left", "of 4.3 s");
+    assert_eq!(waits_for(&world), "the soak to end, up to 5s left", "4.3 s rounds up");
     world.run(Duration::from_millis(3_500));
     world.unhealthy_until = world.now + Duration::from_millis(1_700);
     world.run(Duration::from_millis(1_200));
@@ -164,15 +165,15 @@ fn a_soak_says_how_long_it_lasts_at_most_and_then_what_it_waits_for() {
 }
 
 #[test]
-fn what_comes_back_after_a_reboot_is_out_until_it_is_well() {
+fn rebooted_host_is_out_until_healthy() {
     for setup in [HEADFUL, HEADLESS] {
         let mut world = serving(setup, Some("a"));
         world.set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..GOOD });
         world.run(secs(5));
         world.registration = super::balancer::Registration::Absent;
         world.reboot();
-        let well = if setup.headful { 60 } else { 30 };
-        world.run(secs(well - 2));
+        let recovery_secs = if setup.headful { 60 } else { 30 };
+        world.run(secs(recovery_secs - 2));
         let sighting = world.host.sighting(world.now);
         assert_eq!(sighting.availability, Availability::Out, "{setup:?}");
         assert_eq!(sighting.waits_for.as_deref(), Some("its return to service"), "{setup:?}");
@@ -182,7 +183,7 @@ fn what_comes_back_after_a_reboot_is_out_until_it_is_well() {
 }
 
 #[test]
-fn what_was_seen_before_a_freeze_counts_no_more() {
+fn freeze_resets_health_readings() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(12));
     assert!(world.host.wait.probe_passes > 0 && world.host.wait.standing_ok);
@@ -194,19 +195,19 @@ fn what_was_seen_before_a_freeze_counts_no_more() {
 }
 
 #[test]
-fn an_answer_from_before_a_freeze_says_nothing_of_what_is_after_it() {
+fn probe_sent_before_a_freeze_is_ignored() {
     let mut world = serving(HEADFUL, Some("a"));
     assert!(world.run_until(secs(5), |world| world.host.calls.probe.is_in_flight()));
     world.set_behaviour("a", UNHEALTHY);
     world.freeze(secs(60), secs(0));
     world.run(Duration::from_millis(500));
     assert_eq!(world.host.wait.probe_passes, 0);
-    assert_ne!(world.host.wait.probed_at, None, "it was looked at anew");
+    assert_ne!(world.host.wait.probed_at, None, "a new probe ran");
 }
 
 /// The balancer reports the host as unhealthy some time after a freeze. That pauses the soak, but does not fail it.
 #[test]
-fn a_soak_stands_still_while_its_host_is_not_well_after_a_freeze() {
+fn soak_pauses_while_unhealthy_after_a_freeze() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.policy.soak = secs(60);
     world.change(Some("a"), Some("b"));
@@ -228,7 +229,7 @@ fn a_soak_stands_still_while_its_host_is_not_well_after_a_freeze() {
 }
 
 #[test]
-fn a_soak_goes_on_after_a_freeze_also_where_there_is_nothing_to_look_at() {
+fn headless_soak_resumes_after_a_freeze() {
     for setup in [HEADLESS, BARE] {
         let mut world = run_to(setup, PhaseKind::Soaking);
         world.run(secs(1));
@@ -240,7 +241,7 @@ fn a_soak_goes_on_after_a_freeze_also_where_there_is_nothing_to_look_at() {
 
 /// Without a service to monitor, no other timer wakes the machine.
 #[test]
-fn a_host_that_serves_nothing_yet_tries_again_by_itself() {
+fn idle_host_wakes_for_retries() {
     let mut world = serving(HEADFUL, None);
     world.stage_faults = 1;
     world.assignment.stage = vec![release("x")];
@@ -259,7 +260,7 @@ fn a_host_that_serves_nothing_yet_tries_again_by_itself() {
 }
 
 #[test]
-fn what_nobody_needs_is_collected_after_a_change_and_nothing_else() {
+fn change_collects_only_unneeded_releases() {
     let mut world = serving(HEADFUL, Some("a"));
     for id in ["old", "kept", "wanted"] {
         world.staged.insert(release(id).id);
@@ -275,7 +276,7 @@ fn what_nobody_needs_is_collected_after_a_change_and_nothing_else() {
     assert_eq!(
         world.staged,
         ids(&["b", "c", "kept", "wanted"]),
-        "the one served before is the fleet's to keep"
+        "the previous release is kept only if the fleet lists it"
     );
     assert_eq!(world.host.sighting(world.now).staged, world.staged);
     world.assignment.stage.push(release("next"));
@@ -288,7 +289,7 @@ fn what_nobody_needs_is_collected_after_a_change_and_nothing_else() {
 }
 
 #[test]
-fn the_newest_incarnation_is_known_of_a_change_of_one_under_way_and_of_a_migration() {
+fn obeyed_returns_the_newest_incarnation() {
     let of = |incarnation| Fence { incarnation: Incarnation(incarnation), revision: Revision(1) };
     let mut ledger = Ledger::default();
     assert_eq!(ledger.obeyed(), None);
@@ -305,7 +306,7 @@ fn the_newest_incarnation_is_known_of_a_change_of_one_under_way_and_of_a_migrati
 }
 
 #[test]
-fn a_host_that_the_balancer_finds_ill_is_out_after_a_second_look() {
+fn two_unhealthy_readings_put_a_host_out() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
     world.unhealthy_until = world.now + secs(100);
@@ -313,16 +314,16 @@ fn a_host_that_the_balancer_finds_ill_is_out_after_a_second_look() {
 }
 
 #[test]
-fn a_host_that_is_out_for_a_moment_has_left_service_only_if_it_stays_out() {
+fn only_a_lasting_outage_fails_the_soak() {
     // The outage is too short to be detected as a freeze, and the balancer is slow to report the recovery.
-    for moment in [1_000, 2_500, 4_500] {
+    for outage_ms in [1_000, 2_500, 4_500] {
         let mut world = run_to(HEADFUL, PhaseKind::Soaking);
         world.run(secs(1));
-        world.unhealthy_until = world.now + Duration::from_millis(moment);
+        world.unhealthy_until = world.now + Duration::from_millis(outage_ms);
         let began = world.unhealthy_until;
-        assert!(world.run_until(secs(60), settled), "{moment} ms: {}", waits_for(&world));
-        assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{moment} ms");
-        assert!(began + secs(2) <= world.now, "{moment} ms: it was out, and that is no soak");
+        assert!(world.run_until(secs(60), settled), "{outage_ms} ms: {}", waits_for(&world));
+        assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{outage_ms} ms");
+        assert!(began + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
     }
     let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     world.unhealthy_until = world.now + secs(3_600);
@@ -333,12 +334,12 @@ fn a_host_that_is_out_for_a_moment_has_left_service_only_if_it_stays_out() {
 }
 
 #[test]
-fn a_host_that_comes_and_goes_while_it_soaks_has_an_end() {
+fn flapping_host_eventually_fails_the_soak() {
     let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     world.assignment.policy.soak = secs(60);
     world.assign();
     for round in 0.. {
-        assert!(round < 40, "it comes and goes for ever: {}", waits_for(&world));
+        assert!(round < 40, "the soak did not end: {}", waits_for(&world));
         world.unhealthy_until = world.now + secs(4);
         if world.run_until(secs(5), |world| failure(world).is_some()) {
             break;

@@ -7,7 +7,7 @@ use crate::{
 };
 
 #[test]
-fn durations_are_written_for_people() {
+fn durations_are_human_readable() {
     for (ms, text) in
         [(250, "250ms"), (5_000, "5s"), (90_000, "1m 30s"), (600_000, "10m"), (7_380_000, "2h 3m")]
     {
@@ -16,7 +16,7 @@ fn durations_are_written_for_people() {
 }
 
 #[test]
-fn a_ledger_of_the_first_format_is_read_for_ever() {
+fn v1_ledger_stays_readable() {
     let text = r#"{"version":"v1","serving":{"id":"a","source":"/a","migrates":false},"returning":false,
         "policy":{},"fence":{"incarnation":1,"revision":5},"change":null,"migration":null,"reports":[],"last_report":7}"#;
     let ledger: Ledger = serde_json::from_str::<Stored>(text).unwrap().into();
@@ -25,7 +25,7 @@ fn a_ledger_of_the_first_format_is_read_for_ever() {
 }
 
 #[test]
-fn until_the_supervisor_has_said_what_runs_nothing_else_is_done() {
+fn boot_waits_for_the_first_observation() {
     let mut host = Host::new(HEADFUL, Ledger { serving: Some(release("a")), ..Ledger::default() });
     let first = host.handle(Event::Booted, Timestamp(0));
     assert_eq!(first.len(), 2, "only the supervisor and the store are asked: {first:?}");
@@ -78,7 +78,7 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
 }
 
 #[test]
-fn every_wait_of_a_change_says_what_would_end_it() {
+fn every_wait_has_a_reason_and_a_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     let mut seen = std::collections::BTreeSet::new();
@@ -87,7 +87,7 @@ fn every_wait_of_a_change_says_what_would_end_it() {
         if let Some(change) = &world.host.ledger().change {
             let sighting = world.host.sighting(world.now);
             assert!(sighting.waits_for.is_some(), "{}: {sighting:?}", change.phase);
-            assert!(world.host.deadline().is_some(), "{} would last for ever", change.phase);
+            assert!(world.host.deadline().is_some(), "{} has no deadline", change.phase);
             seen.insert(sighting.phase);
         }
     }

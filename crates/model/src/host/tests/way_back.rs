@@ -53,7 +53,7 @@ fn way_back(order: Order, givens: &[Given]) -> WayBack {
 }
 
 #[test]
-fn the_way_back_for_each_order() {
+fn rollback_target_depends_on_state_and_order() {
     let old = fence(1);
     let barred = |survivor, serving| Barred { survivor, serving };
     // Columns: the state, the expected result with `Replace`, and the expected result with `Beside` and `Trial`.

@@ -94,7 +94,7 @@ pub(super) struct World {
     /// Crash again after this many effects. Polls do not count, because their number depends on the length of a wait.
     pub(super) crash_every: Option<usize>,
     /// The real fleet machine. If `None`, a stub responds to reports.
-    pub(super) fleet: Option<Box<super::together::RealFleet>>,
+    pub(super) fleet: Option<Box<super::with_fleet::RealFleet>>,
 }
 
 impl World {
@@ -244,7 +244,7 @@ impl World {
             events_left -= 1;
             assert!(
                 events_left > 0,
-                "the machine runs in circles at {at:?}: {:?}",
+                "livelock at {at:?}: {:?}",
                 self.host.sighting(self.now)
             );
             self.now = self.now.max(at);
@@ -288,7 +288,7 @@ impl World {
     }
 
     pub(super) fn report_count(&self, what: &str) -> usize {
-        self.report_names().iter().filter(|told| *told == what).count()
+        self.report_names().iter().filter(|name| *name == what).count()
     }
 }
 

@@ -124,7 +124,8 @@ impl FakeHost {
 
     /// Takes the service down.
     pub(super) fn go_down(&mut self, cause: Cause) {
-        (self.in_service, self.cause) = (false, cause);
+        self.in_service = false;
+        self.cause = cause;
     }
 
     pub(super) fn recover(&mut self) {
@@ -297,7 +298,7 @@ impl FakeHost {
             PhaseKind::Reverting | PhaseKind::Stuck => {
                 self.finish(Report::Reverted { fence }, from.filter(|_| fallback));
             }
-            phase => panic!("{} has no end of {phase}", self.host),
+            phase => panic!("{} cannot finish phase {phase}", self.host),
         }
     }
 
@@ -306,20 +307,16 @@ impl FakeHost {
         if self.awaits_reply {
             return None;
         }
-        let report = self
-            .outbox
-            .front()
-            .cloned()
-            .or_else(|| self.request_start(now))
-            .or_else(|| self.correction(now))?;
+        let queued = self.outbox.front().cloned();
+        let report = queued.or_else(|| self.request_start(now)).or_else(|| self.correction(now))?;
         self.awaits_reply = true;
         Some(report)
     }
 
     fn request_start(&mut self, now: Timestamp) -> Option<Report> {
         let grant = self.view.as_ref()?.change.clone()?;
-        let may = |phase| matches!(phase, PhaseKind::Stuck | PhaseKind::Parked);
-        let free = self.active.as_ref().is_none_or(|active| may(active.phase));
+        let accepts_grant = |phase| matches!(phase, PhaseKind::Stuck | PhaseKind::Parked);
+        let free = self.active.as_ref().is_none_or(|active| accepts_grant(active.phase));
         if !free || self.begun.is_some_and(|begun| grant.fence <= begun) || self.quiet_until != NEVER {
             return None;
         }
@@ -340,11 +337,9 @@ impl FakeHost {
     /// A report that corrects the fleet's view of this host, if that is out of date.
     fn correction(&mut self, now: Timestamp) -> Option<Report> {
         let view = self.view.as_ref()?;
-        if let Some(release) = self
-            .staged
-            .iter()
-            .find(|id| !view.staged.contains(*id) && view.stage.iter().any(|release| release.id == **id))
-        {
+        let is_wanted = |id: &ReleaseId| view.stage.iter().any(|release| release.id == *id);
+        let unreported = self.staged.iter().find(|id| !view.staged.contains(*id) && is_wanted(id));
+        if let Some(release) = unreported {
             return Some(Report::Staged { release: release.clone() });
         }
         let steady = self.active.is_none() && view.change.is_none();
@@ -355,12 +350,12 @@ impl FakeHost {
         if view.current != self.serving {
             return Some(Report::Runs { release: self.serving.clone() });
         }
-        let mine = if self.in_service { Availability::In } else { Availability::Out };
-        if view.availability != mine {
+        let actual = if self.in_service { Availability::In } else { Availability::Out };
+        if view.availability != actual {
             let cause = self.cause;
             let reason = "it was seen".to_owned();
             return Some(Report::Availability {
-                availability: mine,
+                availability: actual,
                 cause,
                 reason,
                 tail: "".into(),
@@ -372,7 +367,7 @@ impl FakeHost {
     }
 
     /// Handles the fleet's reply to the last report.
-    pub(super) fn hear(&mut self, report: &Report, reply: &Reply, now: Timestamp) {
+    pub(super) fn handle_reply(&mut self, report: &Report, reply: &Reply, now: Timestamp) {
         self.awaits_reply = false;
         if self.outbox.front() == Some(report) {
             self.outbox.pop_front();

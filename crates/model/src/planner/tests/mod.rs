@@ -6,10 +6,10 @@
 mod actor;
 mod database;
 mod gates;
-mod laws;
-mod mischief;
+mod invariants;
+mod faults;
 mod needs_person;
-mod play;
+mod harness;
 mod preview;
 mod scale;
 mod script;

@@ -8,19 +8,19 @@ use crate::{Policy, fleet::PhaseKind};
 /// Whether the hold needs a person after these commands, on four hosts that run `r1`.
 #[track_caller]
 fn needs_person(name: &str, commands: &str) -> bool {
-    let play = run_commands(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
-    let found = play.holds.iter().find(|(hold, _)| hold.why.name() == name);
-    found.unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", play.holds)).0.needs_person
+    let harness = run_commands(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
+    let found = harness.holds.iter().find(|(hold, _)| hold.why.name() == name);
+    found.unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", harness.holds)).0.needs_person
 }
 
 #[test]
-fn a_good_rollout_never_needs_a_person_even_if_it_repairs_hosts() {
+fn healthy_rollout_never_needs_a_person() {
     for before in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
-        let mut play = run_commands(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
-        while play.fleet.services.values().any(|service| service.active.is_some()) {
-            play.run_until_idle();
-            assert!(play.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", play.holds);
-            play.step(play.now + Duration::from_secs(1));
+        let mut harness = run_commands(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
+        while harness.fleet.services.values().any(|service| service.active.is_some()) {
+            harness.run_until_idle();
+            assert!(harness.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", harness.holds);
+            harness.step(harness.now + Duration::from_secs(1));
         }
     }
 }
@@ -55,7 +55,7 @@ fn slots_need_a_person_if_no_holder_will_release_one() {
 }
 
 #[test]
-fn the_budget_needs_a_person_if_broken_hosts_alone_spend_it() {
+fn budget_spent_by_broken_hosts_needs_a_person() {
     assert!(needs_person("budget_spent", "host h4 sick; advance 1s; drain h1; advance 1s"));
     let slowed = "policy max_unavailable=2 stage=20s; host h4 silent; push r2; advance 45s";
     assert!(!needs_person("budget_spent", slowed));
@@ -64,17 +64,17 @@ fn the_budget_needs_a_person_if_broken_hosts_alone_spend_it() {
 #[test]
 fn endless_retries_need_a_person_without_interruption() {
     let after = |seconds: u32| {
-        let play = run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
-        play.holds.iter().any(|(hold, _)| hold.needs_person)
+        let harness = run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
+        harness.holds.iter().any(|(hold, _)| hold.needs_person)
     };
     assert!(!after(5));
     assert!((120..200).all(after));
 }
 
 #[test]
-fn a_host_that_joins_far_beyond_its_deadline_is_stalled() {
-    let play = run_commands("fleet running=r1\npush r2\nadvance 5s");
-    let changing = &play.holds[0].0;
+fn host_that_joins_far_beyond_its_deadline_is_stalled() {
+    let harness = run_commands("fleet running=r1\npush r2\nadvance 5s");
+    let changing = &harness.holds[0].0;
     let policy = Policy::default();
     let is_stalled =
         |phase, deadlines: u32| changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines);

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::{play::Harness, script};
+use super::{harness::Harness, script};
 use crate::{
     HostId, Policy, Release, ServiceName,
     fleet::{EventKind, Outcome, Reply, Request, RolloutPhase},
@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Renders a preview for the scenario files.
-pub(super) fn shown(preview: &Preview) -> String {
+pub(super) fn render(preview: &Preview) -> String {
     let mut text = String::new();
     let ahead = &preview.ahead;
     let begins = match ahead.start {
@@ -77,14 +77,14 @@ fn turn(turn: &Turn, limit: u32) -> String {
     format!("{} with {} of {limit} out", hosts.join(", "), turn.out)
 }
 
-pub(super) fn of(
-    play: &Harness,
+pub(super) fn render_push(
+    harness: &Harness,
     service: &ServiceName,
     release: &Release,
     policy: Option<&Policy>,
 ) -> String {
-    match preview(&play.fleet, &play.sightings, play.now, service, release, policy) {
-        Ok(preview) => shown(&preview),
+    match preview(&harness.fleet, &harness.sightings, harness.now, service, release, policy) {
+        Ok(preview) => render(&preview),
         Err(refusal) => format!("rejected: {refusal}\n"),
     }
 }
@@ -105,8 +105,8 @@ fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
 }
 
 /// The actual hosts of each wave, and the actual order of grants.
-fn actual_order(play: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let ours = || play.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
+fn actual_order(harness: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
+    let ours = || harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
     let waves = ours().filter_map(|event| match &event.kind {
         EventKind::WaveStarted { hosts, .. } => {
             let mut hosts = hosts.clone();
@@ -120,28 +120,28 @@ fn actual_order(play: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>,
 }
 
 #[test]
-fn a_preview_of_a_large_fleet_is_cut_short_and_says_so() {
-    let play = script::run_commands("fleet hosts=30 running=r1\n");
+fn large_preview_is_marked_as_truncated() {
+    let harness = script::run_commands("fleet hosts=30 running=r1\n");
     let web = "web".parse().unwrap();
     let r2 = script::release("r2");
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
     let cut =
-        preview_with_limit(600, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
+        preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push(), push().service).unwrap();
     assert_eq!(cut.ahead.end, End::Cut);
     let whole =
-        preview_with_limit(30 * 200, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
+        preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push(), push().service).unwrap();
     assert_eq!(whole.ahead.end, End::Over(Outcome::Completed));
     let turns =
-        |shown: &Preview| shown.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>();
+        |predicted: &Preview| predicted.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>();
     assert!(
         !turns(&cut).is_empty() && turns(&whole).starts_with(&turns(&cut)),
-        "what is shown is right as far as it goes"
+        "the truncated preview is a prefix of the full one"
     );
 }
 
 #[test]
-fn what_is_shown_then_happens() {
+fn preview_matches_the_actual_rollout() {
     for hosts in 1..=7 {
         for options in ["", "max_unavailable=2", "max_unavailable=3 canary=2 wave=3", "wave=1 wave_soak=30s"]
         {
@@ -152,33 +152,33 @@ fn what_is_shown_then_happens() {
                         let _ = writeln!(fleet, "host h{} sick", hosts - host);
                     }
                     fleet.push_str("advance 15s\n");
-                    let mut play = script::run_commands(&fleet);
+                    let mut harness = script::run_commands(&fleet);
                     let web = "web".parse().unwrap();
                     let release = script::release(name);
-                    let now = play.now;
-                    let before = play.fleet.clone();
-                    let shown = preview(&play.fleet, &play.sightings, now, &web, &release, None).unwrap();
-                    assert!(before == play.fleet, "a preview changes nothing");
-                    play.events.clear();
+                    let now = harness.now;
+                    let before = harness.fleet.clone();
+                    let predicted = preview(&harness.fleet, &harness.sightings, now, &web, &release, None).unwrap();
+                    assert!(before == harness.fleet, "a preview changes nothing");
+                    harness.events.clear();
                     let push = Request::Push {
                         release,
                         policy: None,
                         provenance: Default::default(),
                         options: Default::default(),
                     };
-                    let Reply::Accepted(rollout) = play.ask(&web, push) else { panic!("not accepted") };
+                    let Reply::Accepted(rollout) = harness.ask(&web, push) else { panic!("not accepted") };
                     let until = now + std::time::Duration::from_secs(7200);
-                    while play.fleet.services[&web].active.is_some() && play.now < until {
-                        play.step(until);
+                    while harness.fleet.services[&web].active.is_some() && harness.now < until {
+                        harness.step(until);
                     }
-                    let came = &play.fleet.services[&web].rollouts[&rollout];
-                    let setting = format!("{fleet}push {name}\n{}", self::shown(&shown));
-                    assert_eq!(predicted_order(&shown), actual_order(&play, rollout), "{setting}");
-                    let RolloutPhase::Ended { outcome } = &came.phase else {
-                        assert_eq!(shown.ahead.end, End::Held, "{setting}");
+                    let actual = &harness.fleet.services[&web].rollouts[&rollout];
+                    let setting = format!("{fleet}push {name}\n{}", self::render(&predicted));
+                    assert_eq!(predicted_order(&predicted), actual_order(&harness, rollout), "{setting}");
+                    let RolloutPhase::Ended { outcome } = &actual.phase else {
+                        assert_eq!(predicted.ahead.end, End::Held, "{setting}");
                         continue;
                     };
-                    assert_eq!(shown.ahead.end, End::Over(outcome.clone()), "{setting}");
+                    assert_eq!(predicted.ahead.end, End::Over(outcome.clone()), "{setting}");
                 }
             }
         }

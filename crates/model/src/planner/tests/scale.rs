@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{play::Harness, script::release};
+use super::{harness::Harness, script::release};
 use crate::{
     Fence, HostId, Policy, Revision, ServiceName,
     fleet::{Act, Command, Fleet, PhaseKind, Report, Request, RolloutPhase},
@@ -21,23 +21,23 @@ const STEPS: [(PhaseKind, PhaseKind); 6] = [
 
 /// A leader that applies each entry while a reader still holds the previous state.
 struct Leader {
-    play: Harness,
+    harness: Harness,
     fleet: Arc<Fleet>,
     web: ServiceName,
     entries: u64,
 }
 
 impl Leader {
-    fn of(hosts: u32) -> Self {
-        let mut play = Harness::new();
+    fn new(hosts: u32) -> Self {
+        let mut harness = Harness::new();
         let web = "web".parse().unwrap();
         for number in 0..hosts {
             let host: HostId = format!("i-0123456789abcd{number:04}").parse().unwrap();
-            play.enrol(&host, std::slice::from_ref(&web), 80);
-            play.sightings.hear(&host, play.now);
+            harness.enrol(&host, std::slice::from_ref(&web), 80);
+            harness.sightings.hear(&host, harness.now);
         }
-        let fleet = Arc::new(play.fleet.clone());
-        Self { play, fleet, web, entries: 0 }
+        let fleet = Arc::new(harness.fleet.clone());
+        Self { harness, fleet, web, entries: 0 }
     }
 
     fn apply(&mut self, proposer: &str, act: Act) {
@@ -53,8 +53,8 @@ impl Leader {
 
     fn plan(&mut self) {
         loop {
-            self.play.sightings.observe(&self.fleet, self.play.now);
-            let plan = plan(&self.fleet, &self.play.sightings, self.play.now);
+            self.harness.sightings.observe(&self.fleet, self.harness.now);
+            let plan = plan(&self.fleet, &self.harness.sightings, self.harness.now);
             if plan.acts.is_empty() {
                 return;
             }
@@ -68,7 +68,7 @@ impl Leader {
     }
 
     /// Pushes a release, and takes every host through all phases.
-    fn rolls(&mut self, name: &str) {
+    fn roll_out(&mut self, name: &str) {
         let slots = u32::try_from(self.fleet.hosts.len() / 10).unwrap().max(1);
         let policy = Some(Policy { max_unavailable: slots.try_into().unwrap(), ..Policy::default() });
         let request = Request::Push {
@@ -104,13 +104,13 @@ impl Leader {
 }
 
 #[test]
-fn entries_of_a_rollout_grow_with_the_hosts_and_not_with_their_square() {
+fn log_entries_grow_linearly_with_hosts() {
     let entries = |hosts: u32| {
-        let mut leader = Leader::of(hosts);
+        let mut leader = Leader::new(hosts);
         leader.plan();
-        leader.rolls("r1");
+        leader.roll_out("r1");
         leader.entries = 0;
-        leader.rolls("r2");
+        leader.roll_out("r2");
         leader.entries
     };
     let few = entries(20);
@@ -119,11 +119,11 @@ fn entries_of_a_rollout_grow_with_the_hosts_and_not_with_their_square() {
 }
 
 #[test]
-fn a_copy_of_the_state_shares_all_but_what_has_changed() {
-    let mut leader = Leader::of(30);
+fn state_copy_shares_unchanged_records() {
+    let mut leader = Leader::new(30);
     leader.plan();
-    leader.rolls("r1");
-    leader.rolls("r2");
+    leader.roll_out("r1");
+    leader.roll_out("r2");
     let before = leader.fleet.clone();
     let host = before.hosts.keys().next().unwrap().clone();
     let availability = crate::fleet::Availability::Out;
@@ -133,9 +133,9 @@ fn a_copy_of_the_state_shares_all_but_what_has_changed() {
     let report = Report::Availability { availability, cause, reason, tail: "".into(), of: None };
     leader.apply(host.as_str(), Act::Report { host: host.clone(), service, report });
     let after = &leader.fleet;
-    let apart: Vec<&HostId> =
+    let copied: Vec<&HostId> =
         before.hosts.keys().filter(|id| !Arc::ptr_eq(&before.hosts[*id], &after.hosts[*id])).collect();
-    assert_eq!(apart, [&host]);
+    assert_eq!(copied, [&host]);
     let old = &before.services[&leader.web];
     let new = &after.services[&leader.web];
     assert!(old.rollouts.keys().all(|id| Arc::ptr_eq(&old.rollouts[id], &new.rollouts[id])));

@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, time::Duration};
 
 use super::{
-    play::{Harness, SILENT_AFTER},
+    harness::{Harness, SILENT_AFTER},
     preview,
 };
 use crate::{
@@ -21,12 +21,12 @@ pub(super) fn check(name: &str, text: &str) {
         return;
     }
     if let Ok(dir) = std::env::var("SCENARIOS") {
-        std::fs::write(format!("{dir}/{name}.txt"), &actual).expect("write the scenario anew");
+        std::fs::write(format!("{dir}/{name}.txt"), &actual).expect("update the scenario file");
         return;
     }
     let differs = text.lines().zip(actual.lines()).position(|(expected, actual)| expected != actual);
     let line = differs.unwrap_or_else(|| text.lines().count().min(actual.lines().count()));
-    panic!("scenario {name} differs from line {} on; it came out as\n\n{actual}", line + 1);
+    panic!("scenario {name} differs at line {}; actual output:\n\n{actual}", line + 1);
 }
 
 /// Returns the scenario's text with the actual output filled in.
@@ -39,7 +39,8 @@ fn run(text: &str) -> String {
         match line {
             "----" => {
                 let _ = writeln!(out, "----\n{result}");
-                (expected, result) = (true, String::new());
+                expected = true;
+                result = String::new();
             }
             "" => expected = false,
             _ if expected => (),
@@ -62,11 +63,11 @@ pub(super) fn run_commands(commands: &str) -> Harness {
     let mut script = Script::new();
     let mut result = String::new();
     commands.lines().for_each(|line| script.command(line, &mut result));
-    script.play
+    script.harness
 }
 
 struct Script {
-    play: Harness,
+    harness: Harness,
     service: ServiceName,
     services: Vec<ServiceName>,
     began: Timestamp,
@@ -77,11 +78,11 @@ struct Script {
 /// Parses a duration such as `5s` or `2m`.
 fn duration(text: &str) -> Duration {
     let (number, unit) = text.split_at(text.len() - 1);
-    let number: u64 = number.parse().unwrap_or_else(|_| panic!("{text:?} is no duration"));
+    let number: u64 = number.parse().unwrap_or_else(|_| panic!("invalid duration {text:?}"));
     match unit {
         "s" => Duration::from_secs(number),
         "m" => Duration::from_secs(60 * number),
-        _ => panic!("{text:?} is no duration"),
+        _ => panic!("invalid duration {text:?}"),
     }
 }
 
@@ -105,7 +106,7 @@ impl Script {
     fn new() -> Self {
         let service: ServiceName = "web".parse().unwrap();
         Self {
-            play: Harness::new(),
+            harness: Harness::new(),
             services: vec![service.clone()],
             service,
             began: Timestamp(0),
@@ -121,36 +122,36 @@ impl Script {
             ["verbose"] => self.verbose = true,
             ["service", name] => self.service = name.parse().unwrap(),
             ["policy", ref options @ ..] => {
-                let mut policy = self.play.fleet.services[&self.service].policy.clone();
+                let mut policy = self.harness.fleet.services[&self.service].policy.clone();
                 for option in options {
                     set(&mut policy, option);
                 }
                 self.ask(Request::SetPolicy { policy }, out);
             }
             ["host", name, ref behaviour @ ..] => self.host(&host(name), behaviour),
-            ["join", name] => self.play.join(&host(name), &self.services.clone(), 80),
+            ["join", name] => self.harness.join(&host(name), &self.services.clone(), 80),
             ["join", name, port] => {
-                self.play.join(&host(name), &self.services.clone(), port.parse().unwrap());
+                self.harness.join(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["enrol", name, port] => {
-                self.play.enrol(&host(name), &self.services.clone(), port.parse().unwrap());
+                self.harness.enrol(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["terminate", name] => {
-                self.play.apply(Act::Depart { host: host(name), evidence: Evidence::Terminated });
-                self.play.actors.retain(|actor| actor.host != host(name));
+                self.harness.apply(Act::Depart { host: host(name), evidence: Evidence::Terminated });
+                self.harness.actors.retain(|actor| actor.host != host(name));
             }
-            ["leader"] => self.play.change_leader(),
+            ["leader"] => self.harness.change_leader(),
             ["advance", time] => self.advance(duration(time), false),
             ["run"] => self.advance(Duration::from_secs(3600), true),
             ["status"] => self.status(out),
             ["holds"] => self.all_holds(out),
             ["preview", name, ref options @ ..] => {
-                let mut policy = self.play.fleet.services[&self.service].policy.clone();
+                let mut policy = self.harness.fleet.services[&self.service].policy.clone();
                 options.iter().for_each(|option| set(&mut policy, option));
-                self.play.run_until_idle();
-                let events = self.play.events.len();
-                out.push_str(&preview::of(&self.play, &self.service, &release(name), Some(&policy)));
-                assert_eq!(self.play.events.len(), events, "a preview tells nobody anything");
+                self.harness.run_until_idle();
+                let events = self.harness.events.len();
+                out.push_str(&preview::render_push(&self.harness, &self.service, &release(name), Some(&policy)));
+                assert_eq!(self.harness.events.len(), events, "a preview records no events");
             }
             _ => self.ask(request(&words), out),
         }
@@ -173,28 +174,28 @@ impl Script {
             }
         }
         for number in 1..=hosts {
-            self.play.join(&host(&format!("h{number}")), &self.services.clone(), 80);
+            self.harness.join(&host(&format!("h{number}")), &self.services.clone(), 80);
         }
         for service in self.services.clone() {
-            self.play.ask(&service, Request::SetPolicy { policy: policy.clone() });
+            self.harness.ask(&service, Request::SetPolicy { policy: policy.clone() });
             if let Some(name) = running {
-                self.play.ask(&service, push(name));
+                self.harness.ask(&service, push(name));
                 self.advance(Duration::from_secs(3600), true);
             }
         }
-        self.play.events.clear();
+        self.harness.events.clear();
         self.holds.clear();
-        self.began = self.play.now;
+        self.began = self.harness.now;
     }
 
     fn host(&mut self, host: &HostId, behaviour: &[&str]) {
         for word in behaviour {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
             match key {
-                "silent" => drop(self.play.silent.insert(host.clone())),
-                "back" => drop(self.play.silent.remove(host)),
+                "silent" => drop(self.harness.silent.insert(host.clone())),
+                "back" => drop(self.harness.silent.remove(host)),
                 _ => {
-                    for actor in self.play.actors_of(host) {
+                    for actor in self.harness.actors_of(host) {
                         let behaviour = &mut actor.behaviour;
                         match key {
                             "stage" if value == "never" => behaviour.stage = None,
@@ -209,7 +210,7 @@ impl Script {
                             "dies" => actor.go_down(Cause::Release),
                             "sick" => actor.go_down(Cause::Surroundings),
                             "well" => actor.recover(),
-                            _ => panic!("a host cannot be {word:?}"),
+                            _ => panic!("unknown host behaviour {word:?}"),
                         }
                     }
                 }
@@ -218,7 +219,7 @@ impl Script {
     }
 
     fn ask(&mut self, request: Request, out: &mut String) {
-        match self.play.ask(&self.service.clone(), request) {
+        match self.harness.ask(&self.service.clone(), request) {
             Reply::Refused(refusal) => {
                 let _ = writeln!(out, "refused: {refusal}");
             }
@@ -231,22 +232,22 @@ impl Script {
 
     /// Advances time. With `to_end`, stops early once no rollout is active.
     fn advance(&mut self, time: Duration, to_end: bool) {
-        let until = self.play.now + time;
+        let until = self.harness.now + time;
         loop {
-            self.play.run_until_idle();
+            self.harness.run_until_idle();
             self.note_holds();
-            let idle = self.play.fleet.services.values().all(|service| service.active.is_none());
-            if (to_end && idle) || until <= self.play.now {
+            let idle = self.harness.fleet.services.values().all(|service| service.active.is_none());
+            if (to_end && idle) || until <= self.harness.now {
                 return;
             }
-            self.play.step(until);
+            self.harness.step(until);
             self.note_holds();
         }
     }
 
     /// Logs each hold when it first appears.
     fn note_holds(&mut self) {
-        let present: Vec<Hold> = self.play.holds.iter().map(|(hold, _)| hold.clone()).collect();
+        let present: Vec<Hold> = self.harness.holds.iter().map(|(hold, _)| hold.clone()).collect();
         for hold in &present {
             let same = |other: &&Hold| {
                 let key = |hold: &Hold| (hold.service.clone(), hold.why.name(), hold.why.host().cloned());
@@ -254,7 +255,7 @@ impl Script {
             };
             if !self.holds.iter().any(|other| same(&other)) && (self.verbose || is_notable(&hold.why)) {
                 let event = Event {
-                    revision: self.play.fleet.revision,
+                    revision: self.harness.fleet.revision,
                     index: 0,
                     at: Default::default(),
                     service: Some(hold.service.clone()),
@@ -262,14 +263,14 @@ impl Script {
                     host: None,
                     kind: EventKind::Asked { what: format!("hold: {}", hold.why), by: Default::default() },
                 };
-                self.play.events.push((self.play.now, event));
+                self.harness.events.push((self.harness.now, event));
             }
         }
         self.holds = present;
     }
 
     fn render(&mut self, out: &mut String) {
-        for (at, event) in std::mem::take(&mut self.play.events) {
+        for (at, event) in std::mem::take(&mut self.harness.events) {
             let quiet = match event.kind {
                 EventKind::HostMoved { .. } | EventKind::Staged { .. } => !self.verbose,
                 EventKind::Rebuilt { .. } | EventKind::LevelRaised { .. } => true,
@@ -291,8 +292,8 @@ impl Script {
     }
 
     fn all_holds(&mut self, out: &mut String) {
-        self.play.run_until_idle();
-        for (hold, ends_in) in &self.play.holds {
+        self.harness.run_until_idle();
+        for (hold, ends_in) in &self.harness.holds {
             let time = ends_in.map_or(String::new(), |left| format!(", in {left:?}"));
             let _ = writeln!(out, "{}; ends when {}{time}", hold.why, hold.ends_when());
         }
@@ -300,7 +301,7 @@ impl Script {
 
     fn status(&mut self, out: &mut String) {
         for name in &self.services {
-            let service = &self.play.fleet.services[name];
+            let service = &self.harness.fleet.services[name];
             let last = service.rollouts.values().rev().take(2).collect::<Vec<_>>();
             for rollout in last.into_iter().rev() {
                 let code = match (rollout.outcome(), &rollout.phase) {
@@ -313,7 +314,7 @@ impl Script {
                 let target = rollout.target.as_ref().map_or("nothing", |release| release.id.as_str());
                 let _ = writeln!(out, "rollout to {target}: {}{code}", rollout.phase);
             }
-            for (host, here) in self.play.fleet.declaring(name) {
+            for (host, here) in self.harness.fleet.declaring(name) {
                 let release = here.current_id().map_or("nothing", crate::ReleaseId::as_str);
                 let change =
                     here.change.as_ref().map_or(String::new(), |change| format!(", {}", change.phase));
@@ -341,7 +342,7 @@ fn migration_end(word: &str) -> MigrationEnd {
         "fails" => MigrationEnd::Failed { reason: "exit code 3".into() },
         "unknown" => MigrationEnd::Unknown { reason: "the host was rebooted".into() },
         "not_started" => MigrationEnd::NotStarted { reason: "the release is gone".into() },
-        _ => panic!("a migration cannot end {word:?}"),
+        _ => panic!("unknown migration result {word:?}"),
     }
 }
 
@@ -391,8 +392,8 @@ fn request(words: &[&str]) -> Request {
 }
 
 #[test]
-fn the_silence_of_the_scenarios_is_the_leaders() {
-    assert_eq!(SILENT_AFTER, Duration::from_secs(10), "the scenarios name it");
+fn silence_timeout_matches_the_scenarios() {
+    assert_eq!(SILENT_AFTER, Duration::from_secs(10), "the scenarios assume 10 s");
 }
 
 fn push(name: &str) -> Request {

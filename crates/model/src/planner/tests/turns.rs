@@ -1,6 +1,6 @@
 //! Tests of single plans: the order of hosts, and the steps that must not be proposed.
 
-use super::{play::Harness, script::run_commands};
+use super::{harness::Harness, script::run_commands};
 use crate::{
     HostId, Timestamp,
     fleet::{
@@ -27,20 +27,20 @@ fn steps(plan: &Plan) -> Vec<Step> {
     planned.flatten().collect()
 }
 
-fn now(play: &Harness) -> Plan {
-    plan(&play.fleet, &play.sightings, play.now)
+fn plan_now(harness: &Harness) -> Plan {
+    plan(&harness.fleet, &harness.sightings, harness.now)
 }
 
-fn send_report(play: &mut Harness, name: &str, report: Report) {
+fn send_report(harness: &mut Harness, name: &str, report: Report) {
     let service = "web".parse().unwrap();
-    play.apply(Act::Report { host: host(name), service, report });
+    harness.apply(Act::Report { host: host(name), service, report });
 }
 
-fn report_unavailable(play: &mut Harness, name: &str) {
+fn report_unavailable(harness: &mut Harness, name: &str) {
     let availability = Availability::Out;
     let cause = Cause::Surroundings;
     send_report(
-        play,
+        harness,
         name,
         Report::Availability { availability, cause, reason: "ill".into(), tail: "".into(), of: None },
     );
@@ -52,46 +52,46 @@ fn budget(fleet: &Fleet) -> CapacityBudget {
 }
 
 #[test]
-fn a_host_in_service_takes_from_the_budget_when_there_are_more_slots_than_that() {
-    let play = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
-    let here = |name: &str| &play.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
-    let mut budget = budget(&play.fleet);
+fn budget_applies_even_with_spare_slots() {
+    let harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
+    let here = |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
+    let mut budget = budget(&harness.fleet);
     assert_eq!(budget.take(&host("h1"), here("h1"), 3), Ok(()));
     assert_eq!(budget.take(&host("h2"), here("h2"), 3), Err(CapacityLimit::Budget));
 }
 
 #[test]
-fn a_host_that_counts_as_out_already_is_not_in_its_own_way() {
-    let mut play = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
-    play.apply(Act::Silent { host: host("h1") });
-    let here = &play.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
+fn unavailable_host_does_not_block_itself() {
+    let mut harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
+    harness.apply(Act::Silent { host: host("h1") });
+    let here = &harness.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
     assert_eq!(here.availability, Availability::Unknown);
-    assert_eq!(budget(&play.fleet).take(&host("h1"), here, 1), Ok(()));
+    assert_eq!(budget(&harness.fleet).take(&host("h1"), here, 1), Ok(()));
 }
 
 #[test]
-fn who_is_on_the_failed_release_goes_back_before_who_is_on_another() {
-    let mut play = run_commands("fleet hosts=3 running=r1\npush r2\nadvance 20s");
+fn hosts_on_the_failed_release_roll_back_first() {
+    let mut harness = run_commands("fleet hosts=3 running=r1\npush r2\nadvance 20s");
     let web = "web".parse().unwrap();
-    let current = |play: &Harness, name: &str| {
-        play.fleet.hosts[&host(name)].services[&web].current_id().unwrap().to_string()
+    let current = |harness: &Harness, name: &str| {
+        harness.fleet.hosts[&host(name)].services[&web].current_id().unwrap().to_string()
     };
-    assert_eq!(current(&play, "h1"), "r2");
+    assert_eq!(current(&harness, "h1"), "r2");
     // Another release was started manually on `h0` after it joined.
-    play.enrol(&host("h0"), std::slice::from_ref(&web), 80);
-    send_report(&mut play, "h0", Report::Runs { release: Some(super::script::release("r0")) });
+    harness.enrol(&host("h0"), std::slice::from_ref(&web), 80);
+    send_report(&mut harness, "h0", Report::Runs { release: Some(super::script::release("r0")) });
     let availability = Availability::In;
     let cause = Cause::Surroundings;
     let serves =
         Report::Availability { availability, cause, reason: "it was seen".into(), tail: "".into(), of: None };
-    send_report(&mut play, "h0", serves);
-    play.sightings.hear(&host("h0"), play.now);
-    play.ask(&web, Request::Abort { leave: false });
+    send_report(&mut harness, "h0", serves);
+    harness.sightings.hear(&host("h0"), harness.now);
+    harness.ask(&web, Request::Abort { leave: false });
     for name in ["h0", "h1", "h2", "h3"] {
-        send_report(&mut play, name, Report::Staged { release: "r1".parse().unwrap() });
+        send_report(&mut harness, name, Report::Staged { release: "r1".parse().unwrap() });
     }
-    let change = |name: &str| play.fleet.hosts[&host(name)].services[&web].change.is_some();
-    let first = steps(&now(&play)).into_iter().find_map(|step| match step {
+    let change = |name: &str| harness.fleet.hosts[&host(name)].services[&web].change.is_some();
+    let first = steps(&plan_now(&harness)).into_iter().find_map(|step| match step {
         Step::StartWave { hosts, .. } => Some(hosts),
         _ => None,
     });
@@ -101,76 +101,72 @@ fn who_is_on_the_failed_release_goes_back_before_who_is_on_another() {
 }
 
 #[test]
-fn a_roll_back_has_one_wave_however_large_waves_are() {
-    let play = run_commands(
+fn rollback_uses_a_single_wave() {
+    let harness = run_commands(
         "fleet hosts=4 running=r1 max_unavailable=2 wave=1 canary=2\npush r2\nadvance 25s\nabort\nrun",
     );
-    let waves = play
-        .fleet
-        .events
-        .iter()
-        .rev()
-        .take_while(|event| !matches!(event.kind, EventKind::RolloutBegan { .. }));
-    let waves = waves.filter(|event| matches!(event.kind, EventKind::WaveStarted { .. }));
+    let newest_first = harness.fleet.events.iter().rev();
+    let events = newest_first.take_while(|event| !matches!(event.kind, EventKind::RolloutBegan { .. }));
+    let waves = events.filter(|event| matches!(event.kind, EventKind::WaveStarted { .. }));
     let hosts = |kind: &EventKind| match kind {
         EventKind::WaveStarted { hosts, .. } => hosts.len(),
         _ => 0,
     };
     let sizes: Vec<usize> = waves.map(|event| hosts(&event.kind)).collect();
-    assert!(matches!(sizes[..], [size] if 1 < size), "{sizes:?}");
+    assert!(matches!(sizes[..], [size] if size > 1), "{sizes:?}");
 }
 
 #[test]
-fn a_rollout_that_everybody_has_left_is_held_for_want_of_hosts() {
-    let play = run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
-    assert!(play.holds.iter().any(|(hold, _)| hold.why == Why::NoHosts), "{:?}", play.holds);
+fn rollout_without_hosts_is_held() {
+    let harness = run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
+    assert!(harness.holds.iter().any(|(hold, _)| hold.why == Why::NoHosts), "{:?}", harness.holds);
 }
 
 #[test]
-fn a_roll_back_waits_for_a_sick_host_that_may_get_well_although_another_is_stuck() {
-    let mut play =
+fn rollback_with_a_stuck_host_still_waits_for_budget() {
+    let mut harness =
         run_commands("fleet hosts=4 running=r1 max_unavailable=2\nhost h2 fails=r2 stuck\npush r2");
     let web = "web".parse().unwrap();
     let rolls_back =
-        |play: &Harness| play.fleet.services[&web].active().is_some_and(|active| active.is_undo());
-    while !rolls_back(&play) {
-        assert!(play.step(Timestamp(600_000)), "r2 does not fail");
+        |harness: &Harness| harness.fleet.services[&web].active().is_some_and(|active| active.is_undo());
+    while !rolls_back(&harness) {
+        assert!(harness.step(Timestamp(600_000)), "r2 did not fail");
     }
     // `h1` serves the release being rolled back, `h2` is stuck, and the unchanged `h4` becomes unhealthy.
-    report_unavailable(&mut play, "h4");
-    play.actors.retain(|actor| actor.host != host("h4"));
-    let until = Timestamp(play.now.0 + 300_000);
-    while play.now < until {
-        play.step(Timestamp(until.0.min(play.now.0 + 5000)));
-        play.sightings.hear(&host("h4"), play.now);
+    report_unavailable(&mut harness, "h4");
+    harness.actors.retain(|actor| actor.host != host("h4"));
+    let until = Timestamp(harness.now.0 + 300_000);
+    while harness.now < until {
+        harness.step(Timestamp(until.0.min(harness.now.0 + 5000)));
+        harness.sightings.hear(&host("h4"), harness.now);
     }
-    let service = &play.fleet.services[&web];
-    let rollback = service.active().expect("a roll back under way");
+    let service = &harness.fleet.services[&web];
+    let rollback = service.active().expect("a rollback should be active");
     assert!(rollback.is_undo());
     assert_eq!(rollback.phase, RolloutPhase::Rolling);
     assert_eq!(rollback.parts[&host("h2")].state, PartState::Failed);
     assert_eq!(rollback.parts[&host("h1")].state, PartState::Pending);
-    assert_eq!(play.fleet.hosts[&host("h2")].services[&web].change.as_ref().unwrap().phase, PhaseKind::Stuck);
-    assert!(play.holds.iter().any(|(hold, _)| hold.why.name() == "budget_spent"), "{:?}", play.holds);
+    assert_eq!(harness.fleet.hosts[&host("h2")].services[&web].change.as_ref().unwrap().phase, PhaseKind::Stuck);
+    assert!(harness.holds.iter().any(|(hold, _)| hold.why.name() == "budget_spent"), "{:?}", harness.holds);
 }
 
 #[test]
-fn a_migration_waits_for_silent_hosts_when_no_other_is_left() {
-    let play = run_commands(
+fn migration_waits_if_all_hosts_are_silent() {
+    let harness = run_commands(
         "fleet hosts=1 running=r1\nhost h1 migrate=never\npush m2\nadvance 5s\nhost h1 silent\nadvance 30s",
     );
-    let service = &play.fleet.services[&"web".parse().unwrap()];
+    let service = &harness.fleet.services[&"web".parse().unwrap()];
     assert_eq!(service.active().unwrap().phase, RolloutPhase::Migrating);
-    assert!(play.holds.iter().any(|(hold, _)| hold.why.name() == "host_silent"), "{:?}", play.holds);
+    assert!(harness.holds.iter().any(|(hold, _)| hold.why.name() == "host_silent"), "{:?}", harness.holds);
 }
 
 #[test]
-fn a_migration_is_granted_to_one_host_that_has_the_release() {
-    let mut play = run_commands("fleet hosts=2 running=r1 migrate=host");
+fn migration_is_granted_to_one_host_that_has_release() {
+    let mut harness = run_commands("fleet hosts=2 running=r1 migrate=host");
     let web = "web".parse().unwrap();
-    assert_eq!(play.fleet.services[&web].policy.migrate, MigratePer::Host);
+    assert_eq!(harness.fleet.services[&web].policy.migrate, MigratePer::Host);
     let release = super::script::release("m2");
-    play.ask(
+    harness.ask(
         &web,
         Request::Push {
             release: release.clone(),
@@ -180,53 +176,53 @@ fn a_migration_is_granted_to_one_host_that_has_the_release() {
         },
     );
     for name in ["h1", "h2"] {
-        send_report(&mut play, name, Report::Staged { release: release.id.clone() });
+        send_report(&mut harness, name, Report::Staged { release: release.id.clone() });
     }
-    for act in now(&play).acts {
-        play.apply(act);
+    for act in plan_now(&harness).acts {
+        harness.apply(act);
     }
-    let rollout = play.fleet.services[&web].active().unwrap();
+    let rollout = harness.fleet.services[&web].active().unwrap();
     assert_eq!(rollout.phase, RolloutPhase::Migrating);
-    let granted = |play: &Harness| -> Vec<Step> {
-        steps(&now(play)).into_iter().filter(|step| matches!(step, Step::GrantMigration { .. })).collect()
+    let granted = |harness: &Harness| -> Vec<Step> {
+        steps(&plan_now(harness)).into_iter().filter(|step| matches!(step, Step::GrantMigration { .. })).collect()
     };
-    assert_eq!(granted(&play), [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]);
-    send_report(&mut play, "h1", Report::NotStaged { release: release.id.clone(), reason: "damaged".into() });
-    assert_eq!(granted(&play), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
+    assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]);
+    send_report(&mut harness, "h1", Report::NotStaged { release: release.id.clone(), reason: "damaged".into() });
+    assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
     let staging =
         |(hold, _): &(Hold, _)| matches!(&hold.why, Why::Staging { host, .. } if host.as_str() == "h1");
-    assert!(now(&play).holds.iter().any(staging));
+    assert!(plan_now(&harness).holds.iter().any(staging));
 }
 
 #[test]
-fn a_level_that_every_host_supports_is_proposed() {
-    let mut play = run_commands("fleet hosts=2 running=r1");
-    assert_eq!(now(&play).acts, []);
-    play.fleet.level = 0;
-    assert_eq!(now(&play).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+fn level_that_every_host_supports_is_proposed() {
+    let mut harness = run_commands("fleet hosts=2 running=r1");
+    assert_eq!(plan_now(&harness).acts, []);
+    harness.fleet.level = 0;
+    assert_eq!(plan_now(&harness).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
 }
 
 #[test]
-fn the_level_waits_for_a_voter_that_has_not_enrolled() {
-    let mut play = run_commands("fleet hosts=2 running=r1");
-    play.fleet.level = 0;
+fn level_waits_for_a_voter_that_has_not_enrolled() {
+    let mut harness = run_commands("fleet hosts=2 running=r1");
+    harness.fleet.level = 0;
     let interval = std::time::Duration::from_secs(10);
-    play.sightings = crate::planner::Sightings::new(interval, play.now);
-    play.sightings.set_voters(host("h1"), ["h1", "h2", "h3"].map(host).into());
-    assert_eq!(now(&play).acts, []);
-    play.now = play.now + interval;
-    assert_eq!(now(&play).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
+    harness.sightings = crate::planner::Sightings::new(interval, harness.now);
+    harness.sightings.set_voters(host("h1"), ["h1", "h2", "h3"].map(host).into());
+    assert_eq!(plan_now(&harness).acts, []);
+    harness.now = harness.now + interval;
+    assert_eq!(plan_now(&harness).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
 }
 
 #[test]
-fn a_host_that_is_on_its_way_to_maintenance_is_named_and_one_that_rests_is_not() {
-    let named = |play: &Harness| play.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
+fn changing_hold_ends_once_the_host_is_parked() {
+    let named = |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
     assert!(named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
     assert!(!named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
 }
 
 #[test]
-fn a_hold_names_the_host_to_act_on_where_there_is_one() {
+fn hold_advice_names_the_host_if_unambiguous() {
     let text = |why| {
         let service = "web".parse().unwrap();
         Hold { service, rollout: None, abortable: false, restartable: false, needs_person: false, why }
@@ -238,8 +234,8 @@ fn a_hold_names_the_host_to_act_on_where_there_is_one() {
         text(Why::ConfigurationDiffers { key: "port".into(), values: values.collect() })
     };
     assert!(differ(&["80", "80", "81"]).contains("h3"), "{}", differ(&["80", "80", "81"]));
-    for nobody in [&["80", "81"][..], &["80", "81", "82"], &["80", "80", "81", "82"]] {
-        assert!(differ(nobody).contains("<exclude a host from web>"), "{}", differ(nobody));
+    for ambiguous in [&["80", "81"][..], &["80", "81", "82"], &["80", "80", "81", "82"]] {
+        assert!(differ(ambiguous).contains("<exclude a host from web>"), "{}", differ(ambiguous));
     }
     let slots = |holders: &[&str]| {
         let holders = holders.iter().map(|name| (host(name), PhaseKind::Parked)).collect();
@@ -250,10 +246,10 @@ fn a_hold_names_the_host_to_act_on_where_there_is_one() {
 }
 
 /// Simulates a new leader that has reports from these hosts only.
-fn new_leader_with_reports(play: &mut Harness, heard: &[&str]) {
-    play.change_leader();
-    heard.iter().for_each(|name| play.sightings.hear(&host(name), play.now));
-    play.sightings.observe(&play.fleet, play.now);
+fn new_leader_with_reports(harness: &mut Harness, reporting: &[&str]) {
+    harness.change_leader();
+    reporting.iter().for_each(|name| harness.sightings.hear(&host(name), harness.now));
+    harness.sightings.observe(&harness.fleet, harness.now);
 }
 
 fn granted(plan: &Plan) -> Vec<String> {
@@ -272,25 +268,25 @@ fn is_learning(plan: &Plan) -> bool {
 }
 
 #[test]
-fn a_new_leader_gives_the_slot_to_whom_it_has_heard() {
+fn new_leader_grants_slots_to_reporting_hosts() {
     // `h2` is done, and its slot is free; `h3` to `h5` wait.
-    let mut play = run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
-    play.ask(&"web".parse().unwrap(), Request::Resume);
-    new_leader_with_reports(&mut play, &[]);
-    assert_eq!(granted(&now(&play)), Vec::<String>::new());
-    assert!(is_learning(&now(&play)));
-    new_leader_with_reports(&mut play, &["h5"]);
-    assert_eq!(granted(&now(&play)), ["h5"], "as soon as it is heard, and whoever is not");
-    new_leader_with_reports(&mut play, &["h1", "h2", "h3", "h4", "h5"]);
-    assert_eq!(granted(&now(&play)), ["h3"]);
-    assert!(!is_learning(&now(&play)));
+    let mut harness = run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
+    harness.ask(&"web".parse().unwrap(), Request::Resume);
+    new_leader_with_reports(&mut harness, &[]);
+    assert_eq!(granted(&plan_now(&harness)), Vec::<String>::new());
+    assert!(is_learning(&plan_now(&harness)));
+    new_leader_with_reports(&mut harness, &["h5"]);
+    assert_eq!(granted(&plan_now(&harness)), ["h5"], "no wait for the other hosts");
+    new_leader_with_reports(&mut harness, &["h1", "h2", "h3", "h4", "h5"]);
+    assert_eq!(granted(&plan_now(&harness)), ["h3"]);
+    assert!(!is_learning(&plan_now(&harness)));
 }
 
 #[test]
-fn a_canary_wave_has_none_that_may_be_dead() {
-    let mut play = run_commands("fleet hosts=4 running=r1 max_unavailable=2 canary=2");
+fn canary_wave_includes_only_reporting_hosts() {
+    let mut harness = run_commands("fleet hosts=4 running=r1 max_unavailable=2 canary=2");
     let web = "web".parse().unwrap();
-    play.ask(
+    harness.ask(
         &web,
         Request::Push {
             release: super::script::release("r2"),
@@ -300,10 +296,10 @@ fn a_canary_wave_has_none_that_may_be_dead() {
         },
     );
     for name in ["h1", "h2", "h3", "h4"] {
-        send_report(&mut play, name, Report::Staged { release: "r2".parse().unwrap() });
+        send_report(&mut harness, name, Report::Staged { release: "r2".parse().unwrap() });
     }
-    for act in now(&play).acts {
-        play.apply(act);
+    for act in plan_now(&harness).acts {
+        harness.apply(act);
     }
     let wave = |plan: &Plan| {
         steps(plan).into_iter().find_map(|step| match step {
@@ -311,34 +307,34 @@ fn a_canary_wave_has_none_that_may_be_dead() {
             _ => None,
         })
     };
-    new_leader_with_reports(&mut play, &["h4"]);
-    assert_eq!(wave(&now(&play)), None, "two were asked for");
-    assert!(is_learning(&now(&play)));
-    new_leader_with_reports(&mut play, &["h2", "h4"]);
-    assert_eq!(wave(&now(&play)), Some(vec![host("h2"), host("h4")]));
+    new_leader_with_reports(&mut harness, &["h4"]);
+    assert_eq!(wave(&plan_now(&harness)), None, "the canary wave needs two hosts");
+    assert!(is_learning(&plan_now(&harness)));
+    new_leader_with_reports(&mut harness, &["h2", "h4"]);
+    assert_eq!(wave(&plan_now(&harness)), Some(vec![host("h2"), host("h4")]));
 }
 
 #[test]
-fn a_wave_that_takes_everybody_waits_for_nobody() {
+fn wave_of_all_hosts_starts_without_all_reports() {
     // All hosts have the new release and must roll back.
-    let mut play =
+    let mut harness =
         run_commands("fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s");
     let web = "web".parse().unwrap();
-    play.ask(&web, Request::Abort { leave: false });
-    new_leader_with_reports(&mut play, &["h2"]);
-    let plan = now(&play);
+    harness.ask(&web, Request::Abort { leave: false });
+    new_leader_with_reports(&mut harness, &["h2"]);
+    let plan = plan_now(&harness);
     let all = |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
     assert!(steps(&plan).iter().any(all), "{plan:?}");
     assert_eq!(granted(&plan), ["h2"]);
 }
 
 #[test]
-fn nothing_is_given_to_a_host_that_a_new_leader_has_not_heard() {
+fn new_leader_grants_nothing_to_unreported_hosts() {
     // A migration lock.
-    let mut play = run_commands("fleet hosts=2 running=r1\nhost h1 migrate=never");
+    let mut harness = run_commands("fleet hosts=2 running=r1\nhost h1 migrate=never");
     let web = "web".parse().unwrap();
     let release = super::script::release("m2");
-    play.ask(
+    harness.ask(
         &web,
         Request::Push {
             release: release.clone(),
@@ -348,19 +344,19 @@ fn nothing_is_given_to_a_host_that_a_new_leader_has_not_heard() {
         },
     );
     for name in ["h1", "h2"] {
-        send_report(&mut play, name, Report::Staged { release: release.id.clone() });
+        send_report(&mut harness, name, Report::Staged { release: release.id.clone() });
     }
-    for act in now(&play).acts {
-        play.apply(act);
+    for act in plan_now(&harness).acts {
+        harness.apply(act);
     }
-    new_leader_with_reports(&mut play, &["h2"]);
-    assert_eq!(granted(&now(&play)), ["h2"]);
+    new_leader_with_reports(&mut harness, &["h2"]);
+    assert_eq!(granted(&plan_now(&harness)), ["h2"]);
     // A slot for maintenance.
-    let mut play = run_commands("fleet hosts=2 running=r1");
-    play.ask(&web, Request::Drain { host: host("h1") });
-    new_leader_with_reports(&mut play, &["h2"]);
-    assert_eq!(granted(&now(&play)), Vec::<String>::new());
-    assert!(is_learning(&now(&play)));
-    new_leader_with_reports(&mut play, &["h1"]);
-    assert_eq!(granted(&now(&play)), ["h1"]);
+    let mut harness = run_commands("fleet hosts=2 running=r1");
+    harness.ask(&web, Request::Drain { host: host("h1") });
+    new_leader_with_reports(&mut harness, &["h2"]);
+    assert_eq!(granted(&plan_now(&harness)), Vec::<String>::new());
+    assert!(is_learning(&plan_now(&harness)));
+    new_leader_with_reports(&mut harness, &["h1"]);
+    assert_eq!(granted(&plan_now(&harness)), ["h1"]);
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{actor::FakeHost, laws::Snapshot, play::Harness, script::release};
+use super::{actor::FakeHost, invariants::Snapshot, harness::Harness, script::release};
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
@@ -51,7 +51,7 @@ struct Message {
 }
 
 pub(super) struct Walk {
-    pub(super) play: Harness,
+    pub(super) harness: Harness,
     pub(super) web: ServiceName,
     log: Vec<Command>,
     in_flight: Vec<Message>,
@@ -63,7 +63,7 @@ pub(super) struct Walk {
 impl Walk {
     fn new(seed: u64) -> Self {
         let mut walk = Self {
-            play: Harness::new(),
+            harness: Harness::new(),
             web: "web".parse().unwrap(),
             log: Vec::new(),
             in_flight: Vec::new(),
@@ -83,11 +83,11 @@ impl Walk {
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
-        let before = Snapshot::of(&self.play.fleet, &self.web);
-        let revision = Revision(self.play.fleet.revision.0 + 1);
-        let reply = self.play.fleet.apply(revision, command);
+        let before = Snapshot::of(&self.harness.fleet, &self.web);
+        let revision = Revision(self.harness.fleet.revision.0 + 1);
+        let reply = self.harness.fleet.apply(revision, command);
         self.log.push(command.clone());
-        if let Err(broken) = before.check(&self.play.fleet, &self.web, &command.act) {
+        if let Err(broken) = before.check(&self.harness.fleet, &self.web, &command.act) {
             panic!("{broken}\nafter {:?}\nwhich was answered with {reply:?}", command.act);
         }
         reply
@@ -125,12 +125,12 @@ impl Walk {
             system: None,
         };
         assert_eq!(self.act(Act::Enrol(enrolment)), Reply::Done);
-        self.play.actors.push(FakeHost::new(host, self.web.clone()));
+        self.harness.actors.push(FakeHost::new(host, self.web.clone()));
     }
 
     /// Advances time, may inject a fault or a request, and runs the hosts and the leader once.
     fn step(&mut self) {
-        self.play.now = self.play.now + Duration::from_millis(self.rng.below(3000));
+        self.harness.now = self.harness.now + Duration::from_millis(self.rng.below(3000));
         if self.rng.one_in(6) {
             self.inject_fault();
         }
@@ -149,7 +149,7 @@ impl Walk {
     /// Checks that a preview terminates, changes nothing, explains any wait and has no empty turn.
     fn check_preview(&mut self) {
         let name = *self.rng.pick(&["r1", "r2", "m3", "m4"]);
-        let Harness { fleet, sightings, now, .. } = &self.play;
+        let Harness { fleet, sightings, now, .. } = &self.harness;
         let before = fleet.clone();
         let Ok(shown) = preview(fleet, sightings, *now, &self.web, &release(name), None) else { return };
         assert!(before == *fleet, "a preview changes nothing");
@@ -164,17 +164,17 @@ impl Walk {
     }
 
     fn send_reports(&mut self) {
-        let now = self.play.now;
-        for at in 0..self.play.actors.len() {
-            self.play.actors[at].tick(now);
-            let host = self.play.actors[at].host.clone();
-            if self.play.silent.contains(&host) {
+        let now = self.harness.now;
+        for at in 0..self.harness.actors.len() {
+            self.harness.actors[at].tick(now);
+            let host = self.harness.actors[at].host.clone();
+            if self.harness.silent.contains(&host) {
                 continue;
             }
-            self.play.sightings.hear(&host, now);
-            let Some(view) = self.play.fleet.assignment(&host).services.remove(&self.web) else { continue };
-            self.play.actors[at].assign(view, now);
-            let Some(report) = self.play.actors[at].next_report(now) else { continue };
+            self.harness.sightings.hear(&host, now);
+            let Some(view) = self.harness.fleet.assignment(&host).services.remove(&self.web) else { continue };
+            self.harness.actors[at].assign(view, now);
+            let Some(report) = self.harness.actors[at].next_report(now) else { continue };
             let act = Act::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
             let command = self.command(act);
             if self.rng.one_in(8) {
@@ -191,7 +191,7 @@ impl Walk {
     /// Delivers all due commands in random order.
     fn deliver(&mut self) {
         loop {
-            let due = self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.play.now);
+            let due = self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.harness.now);
             let due: Vec<usize> = due.map(|(at, _)| at).collect();
             if due.is_empty() {
                 return;
@@ -200,24 +200,24 @@ impl Walk {
             let message = self.in_flight.swap_remove(at);
             let reply = self.apply(&message.command);
             if let Some((host, report)) = message.reporter {
-                let now = self.play.now;
-                for actor in self.play.actors_of(&host) {
-                    actor.hear(&report, &reply, now);
+                let now = self.harness.now;
+                for actor in self.harness.actors_of(&host) {
+                    actor.handle_reply(&report, &reply, now);
                 }
             }
         }
     }
 
     fn run_planner(&mut self) {
-        let now = self.play.now;
-        self.play.sightings.observe(&self.play.fleet, now);
-        let plan = plan(&self.play.fleet, &self.play.sightings, now);
-        let waits = self.play.fleet.services[&self.web].active.is_some();
-        let why = &self.play.fleet.services[&self.web];
+        let now = self.harness.now;
+        self.harness.sightings.observe(&self.harness.fleet, now);
+        let plan = plan(&self.harness.fleet, &self.harness.sightings, now);
+        let waits = self.harness.fleet.services[&self.web].active.is_some();
+        let service = &self.harness.fleet.services[&self.web];
         assert!(
             !waits || !plan.acts.is_empty() || !plan.holds.is_empty(),
             "P10: it waits without a reason: {:?}",
-            why.active()
+            service.active()
         );
         for (number, act) in plan.acts.into_iter().enumerate() {
             let command = self.command(act);
@@ -240,20 +240,20 @@ impl Walk {
 
     /// Clears all faults, and delivers the delayed commands.
     fn heal(&mut self) {
-        self.play.silent.clear();
-        for actor in &mut self.play.actors {
+        self.harness.silent.clear();
+        for actor in &mut self.harness.actors {
             actor.behaviour = Default::default();
             actor.recover_if_steady();
         }
-        if self.play.actors.is_empty() {
+        if self.harness.actors.is_empty() {
             self.join();
         }
-        self.play.now = self.play.now + Duration::from_secs(60);
+        self.harness.now = self.harness.now + Duration::from_secs(60);
         self.deliver();
     }
 
     fn apply_remedies(&mut self) {
-        let service = &self.play.fleet.services[&self.web];
+        let service = &self.harness.fleet.services[&self.web];
         let open = [service.active(), service.next()].into_iter().flatten();
         let mut requests = Vec::new();
         for rollout in open {
@@ -280,7 +280,7 @@ impl Walk {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
             }
         }
-        for (host, here) in self.play.fleet.declaring(&self.web) {
+        for (host, here) in self.harness.fleet.declaring(&self.web) {
             if here.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
@@ -293,16 +293,16 @@ impl Walk {
 
     /// Asserts that every rollout ends and every host converges.
     fn assert_settles(&mut self) {
-        let until = self.play.now + Duration::from_secs(4 * 3600);
+        let until = self.harness.now + Duration::from_secs(4 * 3600);
         let mut idle = false;
-        while self.play.now < until && !idle {
+        while self.harness.now < until && !idle {
             self.apply_remedies();
-            let soon = self.play.now + Duration::from_secs(120);
-            while self.play.step(soon) {}
+            let soon = self.harness.now + Duration::from_secs(120);
+            while self.harness.step(soon) {}
             idle = self.is_settled();
         }
-        let service = &self.play.fleet.services[&self.web];
-        let holds: Vec<String> = self.play.holds.iter().map(|(hold, _)| hold.why.to_string()).collect();
+        let service = &self.harness.fleet.services[&self.web];
+        let holds: Vec<String> = self.harness.holds.iter().map(|(hold, _)| hold.why.to_string()).collect();
         let each = |rollout: &std::sync::Arc<Rollout>| {
             let target = rollout.target.as_ref().map(|release| release.id.as_str());
             format!(
@@ -311,22 +311,22 @@ impl Walk {
             )
         };
         let rollouts: Vec<String> = service.rollouts.values().map(each).collect();
-        assert!(idle, "it has not settled: {holds:#?}\n{rollouts:#?}\n{:#?}", hosts(&self.play.fleet));
+        assert!(idle, "the fleet did not settle: {holds:#?}\n{rollouts:#?}\n{:#?}", hosts(&self.harness.fleet));
     }
 
     fn is_settled(&self) -> bool {
-        let service = &self.play.fleet.services[&self.web];
+        let service = &self.harness.fleet.services[&self.web];
         let wanted = service.last_completed();
         service.active.is_none()
-            && self.play.fleet.declaring(&self.web).all(|(_, here)| {
+            && self.harness.fleet.declaring(&self.web).all(|(_, here)| {
                 let failed = here.failed.as_ref().map(|(release, _)| release);
                 // If no release has completed, a host keeps the release that an exclusion or a failed rollback left on
                 // it.
-                let there = wanted.is_none()
+                let has_converged = wanted.is_none()
                     || here.current.as_ref() == wanted
                     || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
                     || service.mixed;
-                here.change.is_none() && there
+                here.change.is_none() && has_converged
             })
     }
 
@@ -340,7 +340,7 @@ impl Walk {
                 fleet = serde_json::from_str(&text).unwrap();
             }
         }
-        assert!(fleet == self.play.fleet, "the log replayed gives another state");
+        assert!(fleet == self.harness.fleet, "replaying the log gave a different state");
     }
 }
 
@@ -360,8 +360,8 @@ fn run_walk(seed: u64) {
 }
 
 #[test]
-fn the_laws_hold_on_every_walk() {
-    let only = std::env::var("WALK_SEED").ok().map(|seed| seed.parse().expect("WALK_SEED is a number"));
+fn invariants_hold_on_every_walk() {
+    let only = std::env::var("WALK_SEED").ok().map(|seed| seed.parse().expect("WALK_SEED should be a number"));
     let seeds = only.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let mut broken = Vec::new();
     for seed in seeds {

@@ -56,7 +56,7 @@ fn only_a_soaked_system_becomes_the_boot_default() {
 }
 
 #[test]
-fn without_an_agent_the_guard_goes_back_and_reboots_once() {
+fn guard_reverts_and_reboots_once_without_agent() {
     let [new, old] = ["new", "old"].map(|system| Action::Activate(system.into()));
     let expected = [new, Action::RestartAgent, old, Action::RestartAgent, Action::Reboot { force: false }];
     assert_eq!(actions(&[Stage::Preparing]), expected);

@@ -42,7 +42,7 @@ fn step(machine: &mut Machine, trial: Option<&Trial>, after: Duration) -> Vec<Ef
 }
 
 #[test]
-fn the_soak_ends_without_a_leader() {
+fn soak_ends_without_a_leader() {
     let limits = Limits { activate: SOAK, confirm: SOAK, boot: SOAK, drain: SOAK, soak: SOAK * 2 };
     let plan = Plan {
         method: Method::TrialBoot,
@@ -61,7 +61,7 @@ fn the_soak_ends_without_a_leader() {
 }
 
 #[test]
-fn a_missing_record_fails_a_trial_that_had_begun() {
+fn missing_record_fails_a_trial_that_had_begun() {
     for has_begun in [false, true] {
         let mut machine = restarted(has_begun.then_some(Ok(())));
         step(&mut machine, None, Duration::ZERO);

@@ -1,9 +1,9 @@
 //! Changes with `instances_at_once`.
 
 mod failures;
-mod rig;
+mod fixture;
 
-use rig::Rig;
+use fixture::Fixture;
 
 use super::{world::name, *};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     host::{Process, Step, Stored},
 };
 
-const ONE: Setup = Setup { instances: 3, instances_at_once: Some(1), ..HEADFUL };
+const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), ..HEADFUL };
 
 /// The expected calls for updating these instances one at a time.
 fn turns(release: &str, instances: &[u32]) -> Vec<String> {
@@ -19,226 +19,227 @@ fn turns(release: &str, instances: &[u32]) -> Vec<String> {
     instances.iter().flat_map(|number| acts.iter().map(move |act| format!("{act} {number}"))).collect()
 }
 
-fn report_names(rig: &Rig) -> Vec<String> {
+fn report_names(fixture: &Fixture) -> Vec<String> {
     let of_change = |report: &&Report| !matches!(report, Report::Availability { .. } | Report::Runs { .. });
-    rig.reports.iter().filter(of_change).map(name).collect()
+    fixture.reports.iter().filter(of_change).map(name).collect()
 }
 
-fn failure(rig: &Rig) -> &Failure {
-    let mut failures = rig.reports.iter().filter_map(|report| match report {
+fn failure(fixture: &Fixture) -> &Failure {
+    let mut failures = fixture.reports.iter().filter_map(|report| match report {
         Report::Failed { failure, .. } => Some(failure),
         _ => None,
     });
-    failures.next().expect("a failure was reported")
+    failures.next().expect("a failure should be reported")
 }
 
-fn is_at(rig: &Rig, step: Step) -> bool {
-    rig.host.ledger().change.as_ref().is_some_and(|change| change.phase.step() == Some(step))
+fn is_at(fixture: &Fixture, step: Step) -> bool {
+    fixture.host.ledger().change.as_ref().is_some_and(|change| change.phase.step() == Some(step))
 }
 
-fn is_stuck(rig: &Rig) -> bool {
-    report_names(rig).contains(&"stuck".to_owned())
+fn is_stuck(fixture: &Fixture) -> bool {
+    report_names(fixture).contains(&"stuck".to_owned())
 }
 
 #[test]
-fn each_instance_is_back_before_the_next_leaves_and_the_fleet_hears_each_phase_once() {
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("b").until_act("leave 1");
-    let seen = rig.host.sighting(rig.now);
+fn instances_change_in_turn_and_phases_report_once() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("b").until_act("leave 1");
+    let seen = fixture.host.sighting(fixture.now);
     assert_eq!(
         seen.phase,
         PhaseKind::Joining,
         "status shows a wait only under the phase that the fleet knows"
     );
     assert!(seen.waits_for.unwrap().starts_with("connections to drain on instance 1 (2 of 3), up to"));
-    rig.until_act("join 2");
-    let joined = rig.now;
-    rig.until_ended();
-    assert!(Policy::default().soak <= rig.now.since(joined));
-    assert_eq!((&rig.acts, rig.fewest_serving), (&turns("b", &[0, 1, 2]), 2));
+    fixture.until_act("join 2");
+    let joined = fixture.now;
+    fixture.until_ended();
+    assert!(Policy::default().soak <= fixture.now.since(joined));
+    assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[0, 1, 2]), 2));
     let phases = ["granted", "draining", "stopping", "starting", "probing", "joining", "soaking"];
     let moves = phases.windows(2).map(|pair| pair.join(" > "));
-    assert_eq!(report_names(&rig), moves.chain(["changed".to_owned()]).collect::<Vec<_>>());
+    assert_eq!(report_names(&fixture), moves.chain(["changed".to_owned()]).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_restart_takes_turns_too_and_so_does_a_service_without_a_balancer() {
-    assert_eq!(Rig::serving(ONE).change_to("a").until_ended().acts, turns("a", &[0, 1, 2]));
-    let mut rig = Rig::serving(Setup { headful: false, ..ONE });
-    rig.change_to("b").until_ended();
-    assert_eq!(rig.acts, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
-    assert_eq!(rig.fewest_serving, 2);
+fn restart_and_headless_service_use_batches() {
+    assert_eq!(Fixture::serving(ONE_AT_A_TIME).change_to("a").until_ended().acts, turns("a", &[0, 1, 2]));
+    let mut fixture = Fixture::serving(Setup { headful: false, ..ONE_AT_A_TIME });
+    fixture.change_to("b").until_ended();
+    assert_eq!(fixture.acts, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
+    assert_eq!(fixture.fewest_serving, 2);
 }
 
 #[test]
 fn two_at_once_leave_the_third_for_last() {
-    let mut rig = Rig::serving(Setup { instances_at_once: Some(2), ..ONE });
-    rig.change_to("b").until_ended();
+    let mut fixture = Fixture::serving(Setup { instances_at_once: Some(2), ..ONE_AT_A_TIME });
+    fixture.change_to("b").until_ended();
     assert_eq!(
-        (&rig.acts[..2], &rig.acts[8..]),
+        (&fixture.acts[..2], &fixture.acts[8..]),
         (&["leave 0", "leave 1"].map(String::from)[..], &turns("b", &[2])[..])
     );
-    assert_eq!(rig.fewest_serving, 1);
+    assert_eq!(fixture.fewest_serving, 1);
 }
 
 #[test]
-fn instances_change_together_without_the_key_with_another_count_and_for_maintenance() {
-    for setup in [Setup { instances_at_once: None, ..ONE }, Setup { instances: 4, ..ONE }] {
-        let mut rig = Rig::serving(setup);
-        rig.change_to("b").until_act("leave 0");
-        assert_eq!(rig.acts, ["leave 0", "leave 1", "leave 2"]);
-        assert!(rig.disk.starts_with(r#"{"version":"v1""#));
+fn batches_are_skipped_when_not_applicable() {
+    for setup in [Setup { instances_at_once: None, ..ONE_AT_A_TIME }, Setup { instances: 4, ..ONE_AT_A_TIME }] {
+        let mut fixture = Fixture::serving(setup);
+        fixture.change_to("b").until_act("leave 0");
+        assert_eq!(fixture.acts, ["leave 0", "leave 1", "leave 2"]);
+        assert!(fixture.disk.starts_with(r#"{"version":"v1""#));
     }
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("a").until_act("leave 1");
-    rig.assignment.change.as_mut().unwrap().park = true;
-    rig.assign().until(|rig| report_names(rig).contains(&"parked".to_owned()));
-    assert_eq!(rig.releases(), "---");
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("a").until_act("leave 1");
+    fixture.assignment.change.as_mut().unwrap().park = true;
+    fixture.assign().until(|fixture| report_names(fixture).contains(&"parked".to_owned()));
+    assert_eq!(fixture.releases(), "---");
 }
 
 #[test]
-fn a_failure_rolls_back_the_failed_instance_first_and_leaves_the_untouched_one_alone() {
-    let mut rig = Rig::serving(ONE);
-    rig.instances[1].sick = vec!["b"];
-    rig.change_to("b").until_ended();
+fn rollback_starts_with_the_failed_instance() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.instances[1].unhealthy_releases = vec!["b"];
+    fixture.change_to("b").until_ended();
     assert_eq!(
-        rig.acts[4..11],
+        fixture.acts[4..11],
         ["leave 1", "stop 1", "start b 1", "stop 1", "start a 1", "join 1", "leave 0"]
     );
-    assert_eq!(rig.acts[10..], turns("a", &[0]));
-    assert_eq!((failure(&rig).cause, report_names(&rig).pop().unwrap()), (Cause::Release, "reverted".into()));
-    assert_eq!((rig.releases(), rig.fewest_serving), ("aaa".into(), 2));
+    assert_eq!(fixture.acts[10..], turns("a", &[0]));
+    assert_eq!((failure(&fixture).cause, report_names(&fixture).pop().unwrap()), (Cause::Release, "reverted".into()));
+    assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 
     // The instances run under different fences now.
-    rig.wait(secs(5)).acts.clear();
-    rig.set_process(0, Process::Stopped);
-    assert_eq!(rig.wait(secs(5)).acts, ["start a 0"]);
+    fixture.wait(secs(5)).acts.clear();
+    fixture.set_process(0, Process::Stopped);
+    assert_eq!(fixture.wait(secs(5)).acts, ["start a 0"]);
 }
 
 #[test]
-fn a_changed_instance_that_fails_later_fails_the_change_and_the_draining_one_only_rejoins() {
-    let crash: fn(&mut Rig) = |rig| rig.crash(0);
-    let sicken: fn(&mut Rig) = |rig| rig.instances[0].sick = vec!["b"];
-    for (fail, why) in [(crash, "exited with code 3"), (sicken, "the probe failed: 503")] {
-        let mut rig = Rig::serving(ONE);
-        fail(rig.change_to("b").until_act("leave 2"));
-        rig.until_ended();
-        assert_eq!(rig.acts[8..10], ["leave 2", "join 2"]);
-        assert_eq!(rig.acts[10..], turns("a", &[0, 1]));
-        assert_eq!(failure(&rig).reason, format!("instance 0 failed after its update: {why}"));
-        assert_eq!(failure(&rig).cause, Cause::Release);
+fn late_instance_failure_fails_the_change() {
+    let crash: fn(&mut Fixture) = |fixture| fixture.crash(0);
+    let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[0].unhealthy_releases = vec!["b"];
+    for (fail, why) in [(crash, "exited with code 3"), (fail_probe, "the probe failed: 503")] {
+        let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+        fail(fixture.change_to("b").until_act("leave 2"));
+        fixture.until_ended();
+        assert_eq!(fixture.acts[8..10], ["leave 2", "join 2"]);
+        assert_eq!(fixture.acts[10..], turns("a", &[0, 1]));
+        assert_eq!(failure(&fixture).reason, format!("instance 0 failed after its update: {why}"));
+        assert_eq!(failure(&fixture).cause, Cause::Release);
     }
 }
 
 #[test]
-fn the_instance_that_fails_the_soak_goes_back_first() {
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("b").until(|rig| is_at(rig, Step::Soaking)).instances[1].sick = vec!["b"];
-    rig.until_ended();
-    assert_eq!((&rig.acts[12..], rig.fewest_serving), (&turns("a", &[1, 0, 2])[..], 2));
+fn instance_that_fails_the_soak_goes_back_first() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("b").until(|fixture| is_at(fixture, Step::Soaking)).instances[1].unhealthy_releases = vec!["b"];
+    fixture.until_ended();
+    assert_eq!((&fixture.acts[12..], fixture.fewest_serving), (&turns("a", &[1, 0, 2])[..], 2));
 }
 
 #[test]
-fn an_instance_that_is_down_or_unhealthy_goes_first() {
-    let crash: fn(&mut Rig) = |rig| rig.crash(2);
-    let sicken: fn(&mut Rig) = |rig| rig.instances[2].sick = vec!["a"];
-    for fail in [crash, sicken] {
-        let mut rig = Rig::serving(ONE);
-        fail(rig.wait(secs(2)));
-        rig.wait(secs(2)).change_to("b").until_ended();
-        assert_eq!((&rig.acts, rig.fewest_serving), (&turns("b", &[2, 0, 1]), 2));
+fn instance_that_is_down_or_unhealthy_goes_first() {
+    let crash: fn(&mut Fixture) = |fixture| fixture.crash(2);
+    let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[2].unhealthy_releases = vec!["a"];
+    for fail in [crash, fail_probe] {
+        let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+        fail(fixture.wait(secs(2)));
+        fixture.wait(secs(2)).change_to("b").until_ended();
+        assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[2, 0, 1]), 2));
     }
 }
 
 #[test]
-fn an_abort_or_an_endless_drain_after_the_first_instance_rolls_it_back() {
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("b").until_act("leave 1").assignment.change.as_mut().unwrap().revert = true;
-    rig.assign().until_ended();
-    assert_eq!((rig.releases(), report_names(&rig).pop().unwrap()), ("aaa".into(), "reverted".into()));
+fn abort_or_drain_timeout_reverts_changed_instances() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("b").until_act("leave 1").assignment.change.as_mut().unwrap().revert = true;
+    fixture.assign().until_ended();
+    assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), "reverted".into()));
 
     for (endless, end, acts) in [(0, "abandoned", 2), (1, "reverted", 10)] {
-        let mut rig = Rig::serving(ONE);
-        rig.instances[endless].drain = secs(9000);
-        rig.change_to("b").until_ended();
-        assert_eq!((rig.releases(), report_names(&rig).pop().unwrap()), ("aaa".into(), end.into()));
-        assert_eq!((rig.acts.len(), rig.fewest_serving), (acts, 2), "{:?}", rig.acts);
+        let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+        fixture.instances[endless].drain = secs(9000);
+        fixture.change_to("b").until_ended();
+        assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), end.into()));
+        assert_eq!((fixture.acts.len(), fixture.fewest_serving), (acts, 2), "{:?}", fixture.acts);
     }
 }
 
 #[test]
-fn a_rollback_that_fails_stops_no_further_instance_until_it_recovers() {
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("b").until_act("leave 1").instances[1].sick = vec!["a", "b"];
-    rig.until(is_stuck).wait(secs(300));
-    assert_eq!((rig.releases(), rig.fewest_serving), ("baa".into(), 2));
-    assert_eq!(rig.instances.iter().map(|one| one.kept).collect::<Vec<_>>(), [false, true, true]);
-    rig.instances[1].sick.clear();
-    rig.until_ended();
-    assert_eq!((rig.releases(), rig.fewest_serving), ("aaa".into(), 2));
+fn failed_rollback_stops_no_further_instance() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("b").until_act("leave 1").instances[1].unhealthy_releases = vec!["a", "b"];
+    fixture.until(is_stuck).wait(secs(300));
+    assert_eq!((fixture.releases(), fixture.fewest_serving), ("baa".into(), 2));
+    assert_eq!(fixture.instances.iter().map(|one| one.kept).collect::<Vec<_>>(), [false, true, true]);
+    fixture.instances[1].unhealthy_releases.clear();
+    fixture.until_ended();
+    assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 }
 
 #[test]
-fn a_change_that_follows_a_failed_rollback_also_restores_the_instances_that_were_left_over() {
-    let mut rig = Rig::serving(ONE);
-    rig.change_to("b").until_act("leave 1").instances[1].sick = vec!["a", "b", "c"];
-    rig.until(is_stuck).wait(secs(5)).acts.clear();
-    rig.assignment.change = Some(grant(6, Some("a"), Some("c")));
-    rig.assign().until_act("start c 1").instances[1].sick = vec!["c"];
-    rig.until_ended();
-    assert_eq!((rig.releases(), rig.fewest_serving), ("aaa".into(), 2));
+fn next_change_restores_leftover_instances() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.change_to("b").until_act("leave 1").instances[1].unhealthy_releases = vec!["a", "b", "c"];
+    fixture.until(is_stuck).wait(secs(5)).acts.clear();
+    fixture.assignment.change = Some(grant(6, Some("a"), Some("c")));
+    fixture.assign().until_act("start c 1").instances[1].unhealthy_releases = vec!["c"];
+    fixture.until_ended();
+    assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 }
 
 #[test]
-fn without_a_fallback_only_the_failed_instance_is_stopped() {
-    let mut rig = Rig::serving(ONE);
-    rig.instances[1].sick = vec!["b"];
-    rig.change_to("b").assignment.change.as_mut().unwrap().fallback = false;
-    rig.assign().until(is_stuck).wait(secs(300));
-    assert!(is_at(&rig, Step::Idle));
-    assert_eq!(rig.releases(), "b-a");
+fn without_fallback_only_failed_instance_is_stopped() {
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    fixture.instances[1].unhealthy_releases = vec!["b"];
+    fixture.change_to("b").assignment.change.as_mut().unwrap().fallback = false;
+    fixture.assign().until(is_stuck).wait(secs(300));
+    assert!(is_at(&fixture, Step::Idle));
+    assert_eq!(fixture.releases(), "b-a");
 }
 
 #[test]
-fn the_agent_can_be_killed_before_any_effect() {
-    for sick in [vec![], vec!["b"]] {
+fn agent_can_be_killed_before_any_effect() {
+    for unhealthy_releases in [vec![], vec!["b"]] {
         let run = |kill_at| {
-            let mut rig = Rig::serving(ONE);
-            (rig.instances[2].sick, rig.kill_at) = (sick.clone(), kill_at);
-            rig.assignment.policy.deadlines.healthy = secs(5);
-            rig.change_to("b").until_ended();
-            rig
+            let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+            fixture.instances[2].unhealthy_releases = unhealthy_releases.clone();
+            fixture.kill_at = kill_at;
+            fixture.assignment.policy.deadlines.healthy = secs(5);
+            fixture.change_to("b").until_ended();
+            fixture
         };
         let whole = run(None);
         assert!(whole.effects > 40);
         for at in 1..=whole.effects {
-            let rig = run(Some(at));
-            assert_eq!((&rig.acts, rig.fewest_serving), (&whole.acts, 2), "killed before effect {at}");
-            assert_eq!(report_names(&rig).pop(), report_names(&whole).pop(), "killed before effect {at}");
+            let fixture = run(Some(at));
+            assert_eq!((&fixture.acts, fixture.fewest_serving), (&whole.acts, 2), "killed before effect {at}");
+            assert_eq!(report_names(&fixture).pop(), report_names(&whole).pop(), "killed before effect {at}");
         }
     }
 }
 
 #[test]
-fn after_a_reboot_all_instances_continue_together_in_the_same_direction() {
+fn reboot_continues_all_instances_together() {
     for (act, releases) in [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")] {
-        let mut rig = Rig::serving(ONE);
-        rig.instances[1].sick = if releases == "aaa" { vec!["b"] } else { vec![] };
-        rig.change_to("b").until_act(act).acts.clear();
-        (0..3).for_each(|number| rig.set_process(number, Process::Stopped));
-        rig.restart_agent();
-        rig.until(|rig| rig.releases() != "---");
-        assert_eq!(rig.releases(), releases, "after {act}");
-        assert_eq!(rig.until_ended().releases(), releases, "after {act}");
+        let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+        fixture.instances[1].unhealthy_releases = if releases == "aaa" { vec!["b"] } else { vec![] };
+        fixture.change_to("b").until_act(act).acts.clear();
+        (0..3).for_each(|number| fixture.set_process(number, Process::Stopped));
+        fixture.restart_agent();
+        fixture.until(|fixture| fixture.releases() != "---");
+        assert_eq!(fixture.releases(), releases, "after {act}");
+        assert_eq!(fixture.until_ended().releases(), releases, "after {act}");
     }
 }
 
 #[test]
-fn the_ledger_has_version_3_only_during_the_change() {
+fn ledger_has_version_3_only_during_the_change() {
     let golden = include_str!("ledger_v3.golden").trim_end();
-    let mut rig = Rig::serving(ONE);
-    assert_eq!(rig.change_to("b").until_act("stop 1").disk, golden);
+    let mut fixture = Fixture::serving(ONE_AT_A_TIME);
+    assert_eq!(fixture.change_to("b").until_act("stop 1").disk, golden);
     let read = Ledger::from(serde_json::from_str::<Stored>(golden).unwrap());
     assert_eq!(serde_json::to_string(&Stored::from(read)).unwrap(), golden);
-    assert!(rig.until_ended().disk.starts_with(r#"{"version":"v1""#));
+    assert!(fixture.until_ended().disk.starts_with(r#"{"version":"v1""#));
 }

@@ -4,159 +4,159 @@ use super::*;
 
 const DAY: u64 = 24 * 3600;
 
-fn waiting() -> Rig {
-    let mut rig = Rig::new();
-    rig.ask(WEB, push(contracting("m1")));
-    rig
+fn waiting() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.ask(WEB, push(contracting("m1")));
+    fixture
 }
 
 #[test]
-fn it_runs_once_after_its_wait_which_outlives_leaders_and_pushes() {
-    let mut rig = waiting();
-    assert_eq!(rig.wait(DAY - 100), "");
-    rig.play.change_leader();
-    rig.ask(WEB, push(contracting("b")));
-    assert_eq!(rig.wait(99), "");
-    assert_eq!(rig.wait(1), "h1 bin/contract");
-    rig.ask(WEB, push(contracting("c")));
-    assert_eq!(rig.wait(DAY), "");
-    assert_eq!(rig.refusal(WEB, push(plain("a"))).word(), "below floor");
+fn contract_runs_once_across_leaders_and_pushes() {
+    let mut fixture = waiting();
+    assert_eq!(fixture.wait(DAY - 100), "");
+    fixture.harness.change_leader();
+    fixture.ask(WEB, push(contracting("b")));
+    assert_eq!(fixture.wait(99), "");
+    assert_eq!(fixture.wait(1), "h1 bin/contract");
+    fixture.ask(WEB, push(contracting("c")));
+    assert_eq!(fixture.wait(DAY), "");
+    assert_eq!(fixture.refusal(WEB, push(plain("a"))).word(), "below floor");
 }
 
 #[test]
-fn a_rollback_cancels_it() {
-    let mut rig = waiting();
-    assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
-    rig.refusal(WEB, Request::Contract);
+fn rollback_cancels_the_contract() {
+    let mut fixture = waiting();
+    assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 a, h2 a");
+    fixture.refusal(WEB, Request::Contract);
 }
 
 #[test]
-fn a_manual_contract_holds_the_next_generation() {
-    let mut rig = waiting();
-    rig.ask(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
-    rig.ask(WEB, push(schema(2, 1)));
-    assert_eq!(rig.wait(2 * DAY), "");
-    rig.assert_held("contract_pending");
-    assert_eq!(rig.ask(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
+fn manual_contract_holds_the_next_generation() {
+    let mut fixture = waiting();
+    fixture.ask(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
+    fixture.ask(WEB, push(schema(2, 1)));
+    assert_eq!(fixture.wait(2 * DAY), "");
+    fixture.assert_held("contract_pending");
+    assert_eq!(fixture.ask(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
 }
 
 #[test]
-fn a_retiring_side_holds_it() {
-    let mut rig = waiting();
-    rig.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain("a").id), warm: true }));
-    assert_eq!(rig.ask(WEB, Request::Contract), "");
-    rig.report(2, Report::Overlap(Overlap::default()));
-    assert_eq!(rig.run(), "h1 bin/contract");
+fn retiring_side_holds_the_contract() {
+    let mut fixture = waiting();
+    fixture.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain("a").id), warm: true }));
+    assert_eq!(fixture.ask(WEB, Request::Contract), "");
+    fixture.report(2, Report::Overlap(Overlap::default()));
+    assert_eq!(fixture.run(), "h1 bin/contract");
 }
 
 #[test]
-fn a_failure_needs_a_verdict_and_quarantines_nothing() {
-    let mut rig = waiting();
-    rig.fails = "h1 bin/contract";
-    rig.ask(WEB, Request::Contract);
-    rig.assert_held("contract_failed");
-    assert_eq!((rig.floor(), rig.service(WEB).quarantine.len()), (1, 0));
-    rig.refusal(WEB, Request::Contract);
-    rig.fails = "";
-    assert_eq!(rig.ask(WEB, resolve("m1", Verdict::Retry)), "h1 bin/contract");
+fn failure_needs_a_verdict_and_quarantines_nothing() {
+    let mut fixture = waiting();
+    fixture.fails = "h1 bin/contract";
+    fixture.ask(WEB, Request::Contract);
+    fixture.assert_held("contract_failed");
+    assert_eq!((fixture.floor(), fixture.service(WEB).quarantine.len()), (1, 0));
+    fixture.refusal(WEB, Request::Contract);
+    fixture.fails = "";
+    assert_eq!(fixture.ask(WEB, resolve("m1", Verdict::Retry)), "h1 bin/contract");
 }
 
 #[test]
 fn schema_set_drops_a_contract_below_the_new_floor() {
-    let mut rig = waiting();
-    rig.ask(WEB, Request::Stop);
-    rig.ask(WEB, Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false });
-    rig.ask(WEB, Request::Start);
-    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
+    let mut fixture = waiting();
+    fixture.ask(WEB, Request::Stop);
+    fixture.ask(WEB, Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false });
+    fixture.ask(WEB, Request::Start);
+    assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
 }
 
 #[test]
-fn a_late_partner_does_not_repeat_a_failed_contract() {
-    let mut rig = waiting();
-    rig.ask(WORKER, push(contracting("m1")));
-    rig.fails = "h1 bin/contract";
-    rig.ask(WEB, Request::Contract);
-    rig.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
-    assert_eq!(rig.wait(DAY), "");
+fn late_partner_does_not_repeat_a_failed_contract() {
+    let mut fixture = waiting();
+    fixture.ask(WORKER, push(contracting("m1")));
+    fixture.fails = "h1 bin/contract";
+    fixture.ask(WEB, Request::Contract);
+    fixture.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+    assert_eq!(fixture.wait(DAY), "");
 }
 
 #[test]
-fn a_hotfix_supersedes_a_push_that_waits_and_can_withdraw_the_contract() {
-    let mut rig = Rig::new();
-    rig.ask(WEB, push(contracting("b")));
-    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "");
-    assert!(rig.ask(WEB, push(schema(1, 0))).ends_with("h2 m1"));
-    assert_eq!(rig.service(WEB).contract, None);
+fn hotfix_can_withdraw_the_contract() {
+    let mut fixture = Fixture::new();
+    fixture.ask(WEB, push(contracting("b")));
+    assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "");
+    assert!(fixture.ask(WEB, push(schema(1, 0))).ends_with("h2 m1"));
+    assert_eq!(fixture.service(WEB).contract, None);
 }
 
 #[test]
-fn a_higher_generation_cannot_supersede_a_release_with_a_contract() {
-    let mut rig = Rig::new();
-    rig.hangs = "h2 b";
-    rig.ask(WEB, push(contracting("b")));
-    assert!(rig.refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
+fn higher_generation_cannot_skip_a_contract() {
+    let mut fixture = Fixture::new();
+    fixture.hangs = "h2 b";
+    fixture.ask(WEB, push(contracting("b")));
+    assert!(fixture.refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
 }
 
 #[test]
-fn its_timer_waits_for_a_window_but_an_operator_does_not() {
+fn window_holds_only_an_automatic_contract() {
     use crate::{
         planner::WindowReading,
         policy::{Gate, Window},
     };
 
-    let mut rig = waiting();
+    let mut fixture = waiting();
     let gate = Gate { name: "hours".into(), window: Some(Window::default()), ..Gate::default() };
-    rig.ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
-    rig.ask(WORKER, Request::Stop);
-    assert_eq!(rig.wait(DAY), "");
+    fixture.ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
+    fixture.ask(WORKER, Request::Stop);
+    assert_eq!(fixture.wait(DAY), "");
     let closed = WindowReading::Closed { opens_in: Duration::from_secs(DAY), opens_at: "Monday".into() };
-    rig.play.sightings.record_window(&Window::default(), closed, rig.play.now);
-    assert_eq!(rig.run(), "");
-    rig.assert_held("gate_closed");
-    assert_eq!(rig.ask(WEB, Request::Contract), "h1 bin/contract");
+    fixture.harness.sightings.record_window(&Window::default(), closed, fixture.harness.now);
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("gate_closed");
+    assert_eq!(fixture.ask(WEB, Request::Contract), "h1 bin/contract");
 }
 
 /// The contract of `b` has ended with `end`. A restore has then undone the migration of the hotfix `m1`.
-fn restored_after(end: MigrationEnd) -> Rig {
-    let mut rig = Rig::new();
-    rig.ask(WEB, push(contracting("b")));
-    rig.hangs = "h1 bin/contract";
-    rig.ask(WEB, Request::Contract);
-    rig.end_task(end);
-    rig.ask(WEB, push(contracting("m1")));
-    rig.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain("m1").id], keep_migrations: false });
-    rig
+fn restored_after(end: MigrationEnd) -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.ask(WEB, push(contracting("b")));
+    fixture.hangs = "h1 bin/contract";
+    fixture.ask(WEB, Request::Contract);
+    fixture.end_task(end);
+    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain("m1").id], keep_migrations: false });
+    fixture
 }
 
 #[test]
-fn a_restore_of_its_own_generation_does_not_replace_a_verdict() {
+fn restore_does_not_replace_a_contract_verdict() {
     let reason = || "it was stopped".to_owned();
     for end in [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }] {
         for (request, release) in [(push(contracting("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
         {
-            let mut rig = restored_after(end.clone());
-            rig.ask(WEB, request);
-            assert_eq!(rig.wait(DAY), "");
-            rig.assert_held("contract_failed");
-            assert_eq!(rig.ask(WEB, resolve(release, Verdict::Retry)), "h1 bin/contract");
+            let mut fixture = restored_after(end.clone());
+            fixture.ask(WEB, request);
+            assert_eq!(fixture.wait(DAY), "");
+            fixture.assert_held("contract_failed");
+            assert_eq!(fixture.ask(WEB, resolve(release, Verdict::Retry)), "h1 bin/contract");
         }
     }
 }
 
 #[test]
-fn a_retry_after_a_restore_waits_for_a_release_that_fits() {
-    let mut rig = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
-    assert_eq!(rig.ask(WEB, resolve("m1", Verdict::Retry)), "");
-    assert_eq!(rig.refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
-    assert_eq!(rig.ask(WEB, push(contracting("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
-    assert_eq!(rig.wait(DAY), "h1 bin/contract");
+fn retry_after_restore_waits_for_release_that_fits() {
+    let mut fixture = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
+    assert_eq!(fixture.ask(WEB, resolve("m1", Verdict::Retry)), "");
+    assert_eq!(fixture.refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
+    assert_eq!(fixture.ask(WEB, push(contracting("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
+    assert_eq!(fixture.wait(DAY), "h1 bin/contract");
 }
 
 #[test]
-fn it_can_be_resolved_as_succeeded_after_a_restore() {
-    let mut rig = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
-    rig.ask(WEB, resolve("m1", Verdict::Succeeded));
-    rig.ask(WEB, push(contracting("m1")));
-    assert_eq!(rig.wait(DAY), "");
-    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
+fn contract_can_be_resolved_after_a_restore() {
+    let mut fixture = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
+    fixture.ask(WEB, resolve("m1", Verdict::Succeeded));
+    fixture.ask(WEB, push(contracting("m1")));
+    assert_eq!(fixture.wait(DAY), "");
+    assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
 }

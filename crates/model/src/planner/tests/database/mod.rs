@@ -19,7 +19,7 @@ mod secrets;
 
 use std::time::Duration;
 
-use super::play::Harness;
+use super::harness::Harness;
 use crate::{
     HostId, Policy, Release, Schema, ServiceName,
     fleet::*,
@@ -114,8 +114,8 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
     }
 }
 
-struct Rig {
-    play: Harness,
+struct Fixture {
+    harness: Harness,
     /// The hosts' actions since the last request.
     log: Vec<String>,
     /// The action that fails, as written in `log`.
@@ -124,64 +124,64 @@ struct Rig {
     hangs: &'static str,
 }
 
-impl Rig {
+impl Fixture {
     /// `web` on h1 and h2, and `worker` on h3. All run `a`.
     fn new() -> Self {
-        let mut rig = Self { play: Harness::new(), log: Vec::new(), fails: "", hangs: "" };
+        let mut fixture = Self { harness: Harness::new(), log: Vec::new(), fails: "", hangs: "" };
         for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
-            rig.enrol(host, service, false);
+            fixture.enrol(host, service, false);
         }
         for service in [WEB, WORKER] {
-            rig.ask(service, push(plain("a")));
+            fixture.ask(service, push(plain("a")));
         }
-        rig
+        fixture
     }
 
     fn partners() -> Self {
-        let mut rig = Self::new();
-        rig.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
-        rig
+        let mut fixture = Self::new();
+        fixture.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+        fixture
     }
 
     fn enrol(&mut self, host: u32, service: &str, backs_up: bool) -> String {
-        assert_eq!(self.play.apply(Act::Enrol(enrolment(host, service, backs_up))), Reply::Done);
+        assert_eq!(self.harness.apply(Act::Enrol(enrolment(host, service, backs_up))), Reply::Done);
         self.run()
     }
 
     /// Makes a request that must be accepted, and returns the hosts' resulting actions.
     #[track_caller]
     fn ask(&mut self, service: &str, request: Request) -> String {
-        let reply = self.play.ask(&name(service), request);
+        let reply = self.harness.ask(&name(service), request);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         self.run()
     }
 
     #[track_caller]
     fn refusal(&mut self, service: &str, request: Request) -> Refusal {
-        let before = self.play.fleet.services.clone();
-        let Reply::Refused(refusal) = self.play.ask(&name(service), request) else {
-            panic!("it was accepted")
+        let before = self.harness.fleet.services.clone();
+        let Reply::Refused(refusal) = self.harness.ask(&name(service), request) else {
+            panic!("expected a refusal")
         };
-        assert_eq!(self.play.fleet.services, before);
+        assert_eq!(self.harness.fleet.services, before);
         refusal
     }
 
     fn report(&mut self, host: u32, report: Report) {
-        assert_eq!(self.play.apply(Act::Report { host: h(host), service: name(WEB), report }), Reply::Done);
+        assert_eq!(self.harness.apply(Act::Report { host: h(host), service: name(WEB), report }), Reply::Done);
     }
 
     fn wait(&mut self, seconds: u64) -> String {
-        self.play.now = self.play.now + Duration::from_secs(seconds);
+        self.harness.now = self.harness.now + Duration::from_secs(seconds);
         self.run()
     }
 
     fn silence(&mut self, host: u32) {
-        self.play.silent.insert(h(host));
+        self.harness.silent.insert(h(host));
         self.wait(11);
     }
 
     fn service(&self, service: &str) -> &Service {
-        &self.play.fleet.services[&name(service)]
+        &self.harness.fleet.services[&name(service)]
     }
 
     fn floor(&self) -> u32 {
@@ -196,16 +196,16 @@ impl Rig {
 
     #[track_caller]
     fn assert_held(&self, expected: &str) {
-        assert!(self.play.holds.iter().any(|(hold, _)| hold.why.name() == expected), "{:?}", self.play.holds);
+        assert!(self.harness.holds.iter().any(|(hold, _)| hold.why.name() == expected), "{:?}", self.harness.holds);
     }
 
     fn preview(&self, release: &Release, also: &[&str], downtime: bool) -> Result<Vec<Preview>, Refusal> {
         let options =
             &PushOptions { also: also.iter().copied().map(name).collect(), downtime, rename_from: None };
         preview_each(
-            &self.play.fleet,
-            &self.play.sightings,
-            self.play.now,
+            &self.harness.fleet,
+            &self.harness.sightings,
+            self.harness.now,
             Push { service: &name(WEB), release, policy: None, options },
         )
     }
@@ -213,30 +213,30 @@ impl Rig {
     /// Runs the leader and the hosts until the state stops changing.
     fn run(&mut self) -> String {
         for _ in 0..200 {
-            let fleet = self.play.fleet.clone();
+            let fleet = self.harness.fleet.clone();
             for (host, _) in fleet.present() {
-                if self.play.silent.contains(host) {
+                if self.harness.silent.contains(host) {
                     continue;
                 }
-                self.play.sightings.hear(host, self.play.now);
+                self.harness.sightings.hear(host, self.harness.now);
                 self.fetch_secrets(host);
-                for (service, assigned) in self.play.fleet.assignment(host).services {
+                for (service, assigned) in self.harness.fleet.assignment(host).services {
                     if let Some(report) = self.next_report(host, &assigned) {
-                        self.play.apply(Act::Report { host: host.clone(), service, report });
+                        self.harness.apply(Act::Report { host: host.clone(), service, report });
                     }
                 }
             }
-            self.play.sightings.observe(&self.play.fleet, self.play.now);
-            let plan = plan(&self.play.fleet, &self.play.sightings, self.play.now);
-            self.play.holds = plan.holds;
+            self.harness.sightings.observe(&self.harness.fleet, self.harness.now);
+            let plan = plan(&self.harness.fleet, &self.harness.sightings, self.harness.now);
+            self.harness.holds = plan.holds;
             for act in plan.acts {
-                self.play.apply(act);
+                self.harness.apply(act);
             }
-            if self.play.fleet.revision == fleet.revision {
+            if self.harness.fleet.revision == fleet.revision {
                 return std::mem::take(&mut self.log).join(", ");
             }
         }
-        panic!("it does not settle: {:?}", self.log);
+        panic!("the fleet did not settle: {:?}", self.log);
     }
 
     /// Whether the work succeeds; `None` while it hangs.
@@ -289,7 +289,7 @@ impl Rig {
     /// Ends the hanging task of `web`.
     fn end_task(&mut self, end: MigrationEnd) {
         let MigrationLock { host, fence, .. } = self.service(WEB).migration_lock.clone().unwrap();
-        self.play.apply(Act::Report {
+        self.harness.apply(Act::Report {
             host,
             service: name(WEB),
             report: Report::MigrationEnded { fence, end, tail: "".into() },

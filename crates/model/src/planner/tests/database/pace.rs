@@ -26,45 +26,45 @@ fn rollback(urgent: bool) -> Request {
     Request::Revert(Revert { also: vec![name(WORKER)], urgent, ..Revert::default() })
 }
 
-impl Rig {
+impl Fixture {
     /// `web` with a second port on h1, h2 and h4, and `worker` on h3 and h5. All run `b`.
     fn fast(balancer: &str) -> Self {
-        let mut rig = Self::new();
+        let mut fixture = Self::new();
         for host in [1, 2, 4] {
             let mut enrolment = enrolment(host, WEB, false);
             enrolment.declares.values_mut().for_each(|it| it.balancer = Some(balancer.into()));
-            rig.play.apply(Act::Enrol(enrolment));
+            fixture.harness.apply(Act::Enrol(enrolment));
         }
-        rig.enrol(5, WORKER, false);
+        fixture.enrol(5, WORKER, false);
         for service in [WEB, WORKER] {
-            rig.ask(service, set_policy(|it| it.after_canary = AfterCanary::Together));
+            fixture.ask(service, set_policy(|it| it.after_canary = AfterCanary::Together));
         }
         for host in [1, 2, 4] {
-            rig.report(host, Report::Overlap(Overlap { port: Some(81), ..Overlap::default() }));
+            fixture.report(host, Report::Overlap(Overlap { port: Some(81), ..Overlap::default() }));
         }
-        rig.turns(push_with(slow("b"), &[WORKER], false));
-        rig
+        fixture.turns(push_with(slow("b"), &[WORKER], false));
+        fixture
     }
 
     /// Stages and plans, and returns the changes that were granted.
     fn grants(&mut self) -> Vec<(HostId, ServiceName, ServiceAssignment)> {
         loop {
-            let before = self.play.fleet.clone();
+            let before = self.harness.fleet.clone();
             let mut granted = Vec::new();
             for (host, _) in before.present() {
                 for (service, assigned) in before.assignment(host).services {
                     if assigned.change.is_some() {
                         granted.push((host.clone(), service, assigned));
                     } else if let Some(report) = self.next_report(host, &assigned) {
-                        self.play.apply(Act::Report { host: host.clone(), service, report });
+                        self.harness.apply(Act::Report { host: host.clone(), service, report });
                     }
                 }
             }
-            self.play.sightings.observe(&self.play.fleet, self.play.now);
-            for act in plan(&self.play.fleet, &self.play.sightings, self.play.now).acts {
-                self.play.apply(act);
+            self.harness.sightings.observe(&self.harness.fleet, self.harness.now);
+            for act in plan(&self.harness.fleet, &self.harness.sightings, self.harness.now).acts {
+                self.harness.apply(act);
             }
-            if self.play.fleet.revision == before.revision {
+            if self.harness.fleet.revision == before.revision {
                 return granted;
             }
         }
@@ -72,7 +72,7 @@ impl Rig {
 
     /// The groups of hosts that change at once, each host with its soak in seconds.
     fn turns(&mut self, request: Request) -> String {
-        let reply = self.play.ask(&name(WEB), request);
+        let reply = self.harness.ask(&name(WEB), request);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         let mut turns = Vec::new();
         loop {
@@ -83,7 +83,7 @@ impl Rig {
                 for report in
                     [Report::Overlap(warm), Report::Changed { fence: assigned.change.unwrap().fence }]
                 {
-                    self.play.apply(Act::Report { host: host.clone(), service: service.clone(), report });
+                    self.harness.apply(Act::Report { host: host.clone(), service: service.clone(), report });
                 }
             }
             if turn.is_empty() {
@@ -95,90 +95,90 @@ impl Rig {
 }
 
 #[test]
-fn hosts_change_together_after_the_canary_and_in_rollbacks() {
-    let mut rig = Rig::fast(OWN);
-    assert_eq!(rig.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
-    assert_eq!(rig.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
-    assert_eq!(rig.turns(Request::Restart), "h1:15, h2:0 h4:0");
+fn hosts_change_together_after_canary_and_in_rollback() {
+    let mut fixture = Fixture::fast(OWN);
+    assert_eq!(fixture.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
+    assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
+    assert_eq!(fixture.turns(Request::Restart), "h1:15, h2:0 h4:0");
 }
 
 #[test]
-fn the_wave_size_limits_a_rollback() {
-    let mut rig = Rig::fast(OWN);
+fn wave_size_limits_a_rollback() {
+    let mut fixture = Fixture::fast(OWN);
     let limited = |policy: &mut crate::Policy| {
         policy.after_canary = AfterCanary::Together;
         policy.wave = 2.try_into().ok();
     };
-    rig.ask(WEB, set_policy(limited));
-    assert_eq!(rig.turns(rollback(false)), "h1:0 h2:0, h4:0, h3:5, h5:5");
+    fixture.ask(WEB, set_policy(limited));
+    assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0, h4:0, h3:5, h5:5");
 }
 
 #[test]
 fn target_groups_keep_the_soak_of_the_policy() {
-    let mut rig = Rig::fast("arn");
-    assert_eq!(rig.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
-    assert_eq!(rig.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
+    let mut fixture = Fixture::fast("arn");
+    assert_eq!(fixture.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
+    assert_eq!(fixture.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
 }
 
 #[test]
-fn a_host_that_stops_first_waits_for_a_slot() {
-    let mut rig = Rig::fast(OWN);
-    rig.report(2, Report::Overlap(Overlap::default()));
-    assert_eq!(rig.turns(push(slow("c"))), "h1:15, h4:0, h2:5");
+fn host_that_stops_first_waits_for_a_slot() {
+    let mut fixture = Fixture::fast(OWN);
+    fixture.report(2, Report::Overlap(Overlap::default()));
+    assert_eq!(fixture.turns(push(slow("c"))), "h1:15, h4:0, h2:5");
 }
 
 #[test]
-fn an_urgent_rollback_keeps_the_capacity_limit() {
-    let mut rig = Rig::fast(OWN);
-    rig.ask(WEB, set_policy(|_| ()));
-    assert_eq!(rig.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
-    assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
+fn urgent_rollback_keeps_the_capacity_limit() {
+    let mut fixture = Fixture::fast(OWN);
+    fixture.ask(WEB, set_policy(|_| ()));
+    assert_eq!(fixture.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+    assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
     let forward = Revert { to: Some(plain("b").id), urgent: true, ..Revert::default() };
-    assert_eq!(rig.refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
+    assert_eq!(fixture.refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
 }
 
 #[test]
-fn a_rollback_in_progress_can_become_urgent() {
-    let mut rig = Rig::fast(OWN);
-    rig.ask(WEB, set_policy(|_| ()));
-    rig.play.ask(&name(WEB), rollback(false));
-    assert_eq!(rig.grants()[0].2.policy.soak, Duration::from_secs(5));
-    assert_eq!(rig.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+fn rollback_in_progress_can_become_urgent() {
+    let mut fixture = Fixture::fast(OWN);
+    fixture.ask(WEB, set_policy(|_| ()));
+    fixture.harness.ask(&name(WEB), rollback(false));
+    assert_eq!(fixture.grants()[0].2.policy.soak, Duration::from_secs(5));
+    assert_eq!(fixture.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
 }
 
 #[test]
-fn a_grant_without_budget_cannot_drain() {
-    let mut rig = Rig::fast(OWN);
-    rig.play.ask(&name(WEB), rollback(false));
-    let (host, service, assigned) = rig.grants().remove(0);
+fn grant_without_budget_cannot_drain() {
+    let mut fixture = Fixture::fast(OWN);
+    fixture.harness.ask(&name(WEB), rollback(false));
+    let (host, service, assigned) = fixture.grants().remove(0);
     let fence = assigned.change.unwrap().fence;
     let report = Report::Moved { fence, from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
-    assert!(matches!(rig.play.apply(Act::Report { host, service, report }), Reply::Refused(_)));
+    assert!(matches!(fixture.harness.apply(Act::Report { host, service, report }), Reply::Refused(_)));
 }
 
 #[test]
-fn a_first_policy_replaces_neither_a_policy_nor_the_default_of_a_deployed_service() {
+fn first_policy_applies_only_to_a_new_service() {
     let first = |seconds| Request::SetFirstPolicy {
         policy: crate::Policy { soak: Duration::from_secs(seconds), ..Default::default() },
     };
-    let mut rig = Rig::fast(OWN);
-    rig.ask(WEB, Request::SetPolicy { policy: Default::default() });
-    rig.ask(WEB, first(1));
-    assert_eq!(rig.play.fleet.services[&name(WEB)].policy, Default::default());
-    rig.enrol(6, "new", false);
-    rig.ask("new", first(1));
-    rig.ask("new", first(2));
-    assert_eq!(rig.play.fleet.services[&name("new")].policy.soak, Duration::from_secs(1));
+    let mut fixture = Fixture::fast(OWN);
+    fixture.ask(WEB, Request::SetPolicy { policy: Default::default() });
+    fixture.ask(WEB, first(1));
+    assert_eq!(fixture.harness.fleet.services[&name(WEB)].policy, Default::default());
+    fixture.enrol(6, "new", false);
+    fixture.ask("new", first(1));
+    fixture.ask("new", first(2));
+    assert_eq!(fixture.harness.fleet.services[&name("new")].policy.soak, Duration::from_secs(1));
 }
 
 #[test]
-fn the_new_requests_need_level_5() {
-    let mut rig = Rig::new();
-    rig.play.fleet.level = LEVEL_4;
+fn new_requests_need_level_5() {
+    let mut fixture = Fixture::new();
+    fixture.harness.fleet.level = LEVEL_4;
     let with_secrets = Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() });
     let together = set_policy(|it| it.after_canary = AfterCanary::Together);
     let first_policy = Request::SetFirstPolicy { policy: Default::default() };
     for request in [rollback(true), with_secrets, together, first_policy] {
-        assert!(rig.refusal(WEB, request).to_string().contains("fleet level 5"));
+        assert!(fixture.refusal(WEB, request).to_string().contains("fleet level 5"));
     }
 }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn recover(rig: &mut Rig) {
-    let fleet = &mut rig.play.fleet;
+fn recover(fixture: &mut Fixture) {
+    let fleet = &mut fixture.harness.fleet;
     let from = Predecessor {
         cluster: "c1-x".parse().unwrap(),
         last: fleet.revision,
@@ -20,49 +20,49 @@ fn recover(rig: &mut Rig) {
 }
 
 #[test]
-fn a_waiting_contract_may_have_run() {
-    let mut rig = Rig::new();
-    rig.ask(WEB, push(contracting("m1")));
-    recover(&mut rig);
-    assert_eq!(rig.wait(100_000), "");
-    rig.assert_held("contract_failed");
-    assert_eq!(rig.refusal(WEB, Request::Rollback).word(), "below floor");
-    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    assert_eq!(rig.ask(WEB, Request::Rollback), "h1 a, h2 a");
+fn pending_contract_needs_a_verdict_after_recovery() {
+    let mut fixture = Fixture::new();
+    fixture.ask(WEB, push(contracting("m1")));
+    recover(&mut fixture);
+    assert_eq!(fixture.wait(100_000), "");
+    fixture.assert_held("contract_failed");
+    assert_eq!(fixture.refusal(WEB, Request::Rollback).word(), "below floor");
+    fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 a, h2 a");
 }
 
 #[test]
-fn a_host_that_runs_newer_code_raises_the_floor() {
-    let mut rig = Rig::new();
-    recover(&mut rig);
-    rig.report(1, Report::Runs { release: Some(schema(2, 1)) });
-    assert_eq!(rig.run(), "");
-    rig.assert_held("below_floor");
+fn host_that_runs_newer_code_raises_the_floor() {
+    let mut fixture = Fixture::new();
+    recover(&mut fixture);
+    fixture.report(1, Report::Runs { release: Some(schema(2, 1)) });
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("below_floor");
 }
 
 #[test]
-fn a_release_that_the_backup_knows_as_rolled_back_raises_it_too() {
-    let mut rig = Rig::new();
-    rig.ask(WEB, push(contracting("m1")));
-    rig.ask(WEB, Request::Rollback);
-    recover(&mut rig);
-    rig.report(1, Report::Runs { release: Some(contracting("m1")) });
-    assert_eq!(rig.run(), "");
-    assert_eq!(rig.floor(), 1);
+fn running_a_rolled_back_release_raises_the_floor() {
+    let mut fixture = Fixture::new();
+    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, Request::Rollback);
+    recover(&mut fixture);
+    fixture.report(1, Report::Runs { release: Some(contracting("m1")) });
+    assert_eq!(fixture.run(), "");
+    assert_eq!(fixture.floor(), 1);
 }
 
 #[test]
-fn a_hosts_note_of_a_migration_raises_it_until_schema_set() {
-    let mut rig = Rig::partners();
-    let fence = crate::Fence { incarnation: rig.play.fleet.incarnation, revision: rig.play.fleet.revision };
+fn reported_migration_raises_floor_until_schema_set() {
+    let mut fixture = Fixture::partners();
+    let fence = crate::Fence { incarnation: fixture.harness.fleet.incarnation, revision: fixture.harness.fleet.revision };
     let enrol = Act::Enrol(Enrolment {
         migrated: [(name(WORKER), (fence, schema(1, 1)))].into(),
         ..enrolment(3, WORKER, false)
     });
-    recover(&mut rig);
-    rig.play.apply(enrol.clone());
-    assert_eq!(rig.floor(), 1);
-    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    rig.play.apply(enrol);
-    assert_eq!(rig.floor(), 0);
+    recover(&mut fixture);
+    fixture.harness.apply(enrol.clone());
+    assert_eq!(fixture.floor(), 1);
+    fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.harness.apply(enrol);
+    assert_eq!(fixture.floor(), 0);
 }

@@ -3,30 +3,30 @@
 use super::*;
 use crate::{Fence, secrets::Held};
 
-impl Rig {
+impl Fixture {
     pub(super) fn fetch_secrets(&mut self, host: &HostId) {
-        for (service, assigned) in self.play.fleet.assignment(host).secrets {
+        for (service, assigned) in self.harness.fleet.assignment(host).secrets {
             let held =
                 Held { versions: assigned.versions.iter().map(|it| it.id).collect(), ..Held::default() };
             if assigned.is_granted && held != assigned.held {
-                self.play.apply(Act::Report { host: host.clone(), service, report: Report::Secrets(held) });
+                self.harness.apply(Act::Report { host: host.clone(), service, report: Report::Secrets(held) });
             }
         }
     }
 
     /// Both services run with the secret `A`.
     fn with_secrets() -> Self {
-        let mut rig = Self::new();
+        let mut fixture = Self::new();
         for (service, hosts) in [(WEB, vec![h(1), h(2)]), (WORKER, vec![h(3)])] {
             let grant = SecretsGrant { hosts: hosts.into_iter().collect(), ..Default::default() };
-            rig.ask(service, Request::GrantSecrets(grant));
+            fixture.ask(service, Request::GrantSecrets(grant));
         }
-        assert_eq!(rig.ask(WEB, set("A", &[WORKER], false)), "h1 a, h2 a, h3 a");
-        rig
+        assert_eq!(fixture.ask(WEB, set("A", &[WORKER], false)), "h1 a, h2 a, h3 a");
+        fixture
     }
 
     fn version_on(&self, host: u32) -> Option<Fence> {
-        self.play.fleet.hosts[&h(host)].services.values().next()?.current.as_ref()?.secrets
+        self.harness.fleet.hosts[&h(host)].services.values().next()?.current.as_ref()?.secrets
     }
 
     /// The current names of `web`, which all its hosts must run with.
@@ -49,175 +49,176 @@ fn set(secret: &str, also: &[&str], stage: bool) -> Request {
 }
 
 #[test]
-fn a_failure_in_the_last_service_takes_all_back_and_quarantines_nothing() {
-    let mut rig = Rig::with_secrets();
-    let before = rig.version_on(3);
-    rig.fails = "h3 a";
-    assert_eq!(rig.ask(WEB, set("B", &[WORKER], false)), "h1 a, h2 a, h3 a, h1 a, h2 a");
-    assert_eq!((rig.names(), rig.version_on(3)), ("A".into(), before));
-    assert_eq!([rig.phase(WEB), rig.phase(WORKER)], ["rolled back"; 2]);
-    assert!(rig.service(WORKER).quarantine.is_empty() && rig.service(WEB).secrets.versions.len() == 1);
+fn failed_change_rolls_all_back_without_quarantine() {
+    let mut fixture = Fixture::with_secrets();
+    let before = fixture.version_on(3);
+    fixture.fails = "h3 a";
+    assert_eq!(fixture.ask(WEB, set("B", &[WORKER], false)), "h1 a, h2 a, h3 a, h1 a, h2 a");
+    assert_eq!((fixture.names(), fixture.version_on(3)), ("A".into(), before));
+    assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
+    assert!(fixture.service(WORKER).quarantine.is_empty() && fixture.service(WEB).secrets.versions.len() == 1);
 }
 
 #[test]
-fn a_staged_change_waits_for_a_new_release_and_outlives_its_rollback() {
-    let mut rig = Rig::with_secrets();
-    assert_eq!(rig.ask(WEB, set("B", &[], true)), "");
-    rig.ask(WEB, set("C", &[], false));
-    rig.fails = "h1 bad";
-    rig.ask(WEB, push(plain("bad")));
-    assert_eq!(rig.names(), "AC");
-    rig.ask(WEB, push(plain("b")));
-    assert_eq!(rig.ask(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
-    assert_eq!((rig.names(), rig.service(WEB).secrets.staged.len()), ("ABC".into(), 0));
+fn staged_change_ships_with_push_and_survives_rollback() {
+    let mut fixture = Fixture::with_secrets();
+    assert_eq!(fixture.ask(WEB, set("B", &[], true)), "");
+    fixture.ask(WEB, set("C", &[], false));
+    fixture.fails = "h1 bad";
+    fixture.ask(WEB, push(plain("bad")));
+    assert_eq!(fixture.names(), "AC");
+    fixture.ask(WEB, push(plain("b")));
+    assert_eq!(fixture.ask(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
+    assert_eq!((fixture.names(), fixture.service(WEB).secrets.staged.len()), ("ABC".into(), 0));
 }
 
 #[test]
-fn a_second_operator_is_refused_and_a_push_gets_the_change() {
-    let mut rig = Rig::with_secrets();
-    rig.hangs = "h2 a";
-    rig.ask(WEB, set("B", &[], false));
-    let refusal = rig.refusal(WEB, set("C", &[], false));
+fn running_change_refuses_another_but_allows_a_push() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.hangs = "h2 a";
+    fixture.ask(WEB, set("B", &[], false));
+    let refusal = fixture.refusal(WEB, set("C", &[], false));
     assert!(matches!(refusal, Refusal::Rejected(Rejection::SecretsDuringRollout { .. })), "{refusal:?}");
-    rig.ask(WEB, push(plain("b")));
-    rig.hangs = "";
-    rig.run();
-    assert_eq!(rig.names(), "AB");
+    fixture.ask(WEB, push(plain("b")));
+    fixture.hangs = "";
+    fixture.run();
+    assert_eq!(fixture.names(), "AB");
 }
 
 #[test]
-fn a_new_host_waits_for_its_grant() {
-    let mut rig = Rig::with_secrets();
-    assert_eq!(rig.enrol(4, WEB, false), "");
-    rig.assert_held("secrets_missing");
+fn new_host_waits_for_its_grant() {
+    let mut fixture = Fixture::with_secrets();
+    assert_eq!(fixture.enrol(4, WEB, false), "");
+    fixture.assert_held("secrets_missing");
     let grant = SecretsGrant { future_hosts: true, ..Default::default() };
-    assert_eq!(rig.ask(WEB, Request::GrantSecrets(grant)), "h4 a");
-    assert_eq!(rig.version_on(4), rig.version_on(1));
+    assert_eq!(fixture.ask(WEB, Request::GrantSecrets(grant)), "h4 a");
+    assert_eq!(fixture.version_on(4), fixture.version_on(1));
 }
 
 #[test]
-fn a_recovery_that_has_lost_a_change_starts_nothing_until_the_next_one() {
-    let mut rig = Rig::with_secrets();
-    let backup = rig.play.fleet.clone();
-    rig.ask(WEB, set("B", &[], false));
-    let running = rig.service(WEB).last_completed().cloned();
-    let last = rig.play.fleet.revision;
-    rig.play.fleet = backup;
-    (rig.play.fleet.incarnation, rig.play.fleet.revision) = (rig.play.fleet.incarnation.next(1), last);
+fn change_lost_in_a_recovery_holds_the_service() {
+    let mut fixture = Fixture::with_secrets();
+    let backup = fixture.harness.fleet.clone();
+    fixture.ask(WEB, set("B", &[], false));
+    let running = fixture.service(WEB).last_completed().cloned();
+    let last = fixture.harness.fleet.revision;
+    fixture.harness.fleet = backup;
+    fixture.harness.fleet.incarnation = fixture.harness.fleet.incarnation.next(1);
+    fixture.harness.fleet.revision = last;
     for host in [1, 2] {
-        rig.report(host, Report::Runs { release: running.clone() });
+        fixture.report(host, Report::Runs { release: running.clone() });
     }
-    assert_eq!(rig.run(), "");
-    rig.assert_held("secrets_missing");
-    assert_eq!(rig.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
-    assert_eq!(rig.names(), "AB");
+    assert_eq!(fixture.run(), "");
+    fixture.assert_held("secrets_missing");
+    assert_eq!(fixture.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
+    assert_eq!(fixture.names(), "AB");
 }
 
 #[test]
-fn a_running_push_keeps_its_staged_changes() {
-    let mut rig = Rig::with_secrets();
-    rig.ask(WEB, set("B", &[], true));
+fn running_push_keeps_its_staged_changes() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.ask(WEB, set("B", &[], true));
     assert!(matches!(
-        rig.refusal(WEB, set("B", &[], false)),
+        fixture.refusal(WEB, set("B", &[], false)),
         Refusal::Rejected(Rejection::SecretIsStaged { .. })
     ));
-    rig.hangs = "h2 b";
-    rig.ask(WEB, push(plain("b")));
+    fixture.hangs = "h2 b";
+    fixture.ask(WEB, push(plain("b")));
     let discard = Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
-    assert!(matches!(rig.refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
+    assert!(matches!(fixture.refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
 }
 
 #[test]
-fn a_change_unblocks_a_rollback_whose_secrets_are_outdated() {
-    let mut rig = Rig::with_secrets();
-    rig.ask(WEB, push(plain("b")));
-    let secrets = &mut rig.play.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
-    secrets.forgotten = secrets.current.map(|it| Fence { revision: rig.play.fleet.revision, ..it });
-    assert_eq!(rig.ask(WEB, Request::Revert(Revert::default())), "");
-    assert_eq!(rig.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
-    assert_eq!(rig.names(), "AB");
+fn change_unblocks_rollback_whose_secrets_are_outdated() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.ask(WEB, push(plain("b")));
+    let secrets = &mut fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
+    secrets.forgotten = secrets.current.map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
+    assert_eq!(fixture.ask(WEB, Request::Revert(Revert::default())), "");
+    assert_eq!(fixture.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
+    assert_eq!(fixture.names(), "AB");
 }
 
 #[test]
-fn a_push_waits_for_a_change_and_does_not_get_its_wrong_value() {
+fn queued_push_does_not_inherit_a_failed_change() {
     for also in [&[][..], &[WORKER]] {
-        let mut rig = Rig::with_secrets();
-        rig.hangs = "h1 a";
-        rig.ask(WEB, set("B", also, false));
-        assert_eq!(rig.ask(WEB, push_with(plain("b"), also, false)), "");
-        rig.assert_held("queued");
-        rig.hangs = "";
-        rig.fails = "h1 a";
-        rig.run();
-        assert_eq!(rig.phase(WEB), "completed");
-        assert_eq!(rig.names(), "A");
-        assert!(rig.service(WEB).secrets.staged.is_empty());
+        let mut fixture = Fixture::with_secrets();
+        fixture.hangs = "h1 a";
+        fixture.ask(WEB, set("B", also, false));
+        assert_eq!(fixture.ask(WEB, push_with(plain("b"), also, false)), "");
+        fixture.assert_held("queued");
+        fixture.hangs = "";
+        fixture.fails = "h1 a";
+        fixture.run();
+        assert_eq!(fixture.phase(WEB), "completed");
+        assert_eq!(fixture.names(), "A");
+        assert!(fixture.service(WEB).secrets.staged.is_empty());
     }
 }
 
 #[test]
-fn a_push_replaces_a_blocked_change_and_inherits_only_a_proven_value() {
+fn superseding_push_inherits_only_proven_values() {
     for (hangs, names) in [("h1 a", "A"), ("h2 a", "AB")] {
-        let mut rig = Rig::with_secrets();
-        rig.hangs = hangs;
-        rig.ask(WEB, set("B", &[], false));
-        let web = rig.play.fleet.services.get_mut(&name(WEB)).unwrap();
+        let mut fixture = Fixture::with_secrets();
+        fixture.hangs = hangs;
+        fixture.ask(WEB, set("B", &[], false));
+        let web = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
         let change = web.active.unwrap();
         std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
             RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Alarm { alarm: "errors".into() } };
-        rig.ask(WEB, push(plain("b")));
-        let push = rig.service(WEB).active().unwrap();
+        fixture.ask(WEB, push(plain("b")));
+        let push = fixture.service(WEB).active().unwrap();
         assert!(push.warnings.iter().any(|it| matches!(it, Warning::PendingSecrets { .. })));
-        rig.hangs = "";
-        rig.run();
-        assert_eq!(rig.names(), names);
+        fixture.hangs = "";
+        fixture.run();
+        assert_eq!(fixture.names(), names);
     }
 }
 
 #[test]
-fn a_rollback_applies_staged_secrets_on_request() {
+fn rollback_applies_staged_secrets_on_request() {
     let request =
         Request::Revert(Revert { with_staged_secrets: true, from: Some(plain("b").id), ..Revert::default() });
-    let roll_back = |rig: &mut Rig| {
+    let roll_back = |fixture: &mut Fixture| {
         let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
-        rig.play.apply(Act::Ask { service: name(WEB), by, request: request.clone() })
+        fixture.harness.apply(Act::Ask { service: name(WEB), by, request: request.clone() })
     };
-    let mut rig = Rig::with_secrets();
+    let mut fixture = Fixture::with_secrets();
     assert!(matches!(
-        rig.refusal(WEB, request.clone()),
+        fixture.refusal(WEB, request.clone()),
         Refusal::Rejected(Rejection::OperatorRequired { .. })
     ));
-    rig.ask(WEB, set("B", &[], true));
-    rig.hangs = "h2 b";
-    rig.ask(WEB, push(plain("b")));
-    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
-    rig.hangs = "";
-    rig.run();
-    rig.ask(WEB, set("C", &[], false));
-    assert_eq!(rig.service(WEB).secrets_changed_since(&plain("a")), ["B"].into());
-    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoStagedSecrets.into()));
+    fixture.ask(WEB, set("B", &[], true));
+    fixture.hangs = "h2 b";
+    fixture.ask(WEB, push(plain("b")));
+    assert_eq!(roll_back(&mut fixture), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
+    fixture.hangs = "";
+    fixture.run();
+    fixture.ask(WEB, set("C", &[], false));
+    assert_eq!(fixture.service(WEB).secrets_changed_since(&plain("a")), ["B"].into());
+    assert_eq!(roll_back(&mut fixture), Reply::Refused(Rejection::NoStagedSecrets.into()));
 
     let unset = SecretsChange { unset: ["B".to_owned()].into(), stage: true, ..Default::default() };
-    rig.ask(WEB, Request::ChangeSecrets(unset));
-    roll_back(&mut rig);
-    assert_eq!(rig.run(), "h1 a, h2 a");
-    assert_eq!(rig.names(), "AC");
-    assert_eq!(roll_back(&mut rig), Reply::Done);
-    rig.ask(WEB, set("D", &[], true));
-    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
+    fixture.ask(WEB, Request::ChangeSecrets(unset));
+    roll_back(&mut fixture);
+    assert_eq!(fixture.run(), "h1 a, h2 a");
+    assert_eq!(fixture.names(), "AC");
+    assert_eq!(roll_back(&mut fixture), Reply::Done);
+    fixture.ask(WEB, set("D", &[], true));
+    assert_eq!(roll_back(&mut fixture), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
 }
 
 #[test]
-fn a_rollback_with_secrets_does_not_skip_a_quarantined_release() {
-    let mut rig = Rig::with_secrets();
-    rig.ask(WEB, push(plain("b")));
-    rig.ask(WEB, push(plain("c")));
-    rig.fails = "h1 b";
-    rig.ask(WEB, Request::Revert(Revert::default()));
-    rig.ask(WEB, set("B", &[], true));
+fn secrets_rollback_cannot_skip_a_quarantined_release() {
+    let mut fixture = Fixture::with_secrets();
+    fixture.ask(WEB, push(plain("b")));
+    fixture.ask(WEB, push(plain("c")));
+    fixture.fails = "h1 b";
+    fixture.ask(WEB, Request::Revert(Revert::default()));
+    fixture.ask(WEB, set("B", &[], true));
     let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
     let request = Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() });
-    let reply = rig.play.apply(Act::Ask { service: name(WEB), by, request });
+    let reply = fixture.harness.apply(Act::Ask { service: name(WEB), by, request });
     assert_eq!(
         reply,
         Reply::Refused(Rejection::SkipsQuarantined { service: name(WEB), release: plain("b").id }.into())

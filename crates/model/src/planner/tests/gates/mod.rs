@@ -2,15 +2,15 @@
 
 mod alarms;
 mod approvals;
-mod at_the_act;
-mod closures;
+mod rechecks;
+mod windows_and_freezes;
 mod policies;
 mod rollbacks;
 
 use std::time::Duration;
 
 use super::{
-    play::Harness,
+    harness::Harness,
     script::{release, run_commands},
 };
 use crate::{
@@ -55,24 +55,24 @@ fn assert_refused(reply: &Reply, words: &str) {
     assert!(matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(words)), "{reply:?}");
 }
 
-struct Rig {
-    play: Harness,
+struct Fixture {
+    harness: Harness,
     /// The readings that the leader takes every second, if any.
     window: Option<WindowReading>,
     alarm: Option<AlarmReading>,
 }
 
-impl Rig {
+impl Fixture {
     /// Creates a fleet that runs the release `a`. A change takes 17 s.
     fn new(hosts: u32, edit: impl FnOnce(&mut Policy)) -> Self {
-        let play = run_commands(&format!("fleet hosts={hosts} running=a"));
-        let mut rig = Self { play, window: Some(OPEN), alarm: Some(AlarmReading::Quiet) };
-        rig.set_policy(edit);
-        rig
+        let harness = run_commands(&format!("fleet hosts={hosts} running=a"));
+        let mut fixture = Self { harness, window: Some(OPEN), alarm: Some(AlarmReading::Quiet) };
+        fixture.set_policy(edit);
+        fixture
     }
 
     fn service(&self) -> &Service {
-        &self.play.fleet.services[&web()]
+        &self.harness.fleet.services[&web()]
     }
 
     fn set_policy(&mut self, edit: impl FnOnce(&mut Policy)) {
@@ -82,7 +82,7 @@ impl Rig {
     }
 
     fn ask(&mut self, by: Operator, request: Request) -> Reply {
-        self.play.apply(Act::Ask { service: web(), by, request })
+        self.harness.apply(Act::Ask { service: web(), by, request })
     }
 
     fn operate(&mut self, request: Request) -> Reply {
@@ -99,7 +99,7 @@ impl Rig {
     }
 
     fn assert_step_refused(&mut self, step: Step) {
-        let reply = self.play.apply(Act::Plan {
+        let reply = self.harness.apply(Act::Plan {
             service: web(),
             planned_at: self.service().changed,
             steps: vec![step],
@@ -111,33 +111,32 @@ impl Rig {
     }
 
     fn join(&mut self, host: &str) {
-        self.play.join(&host.parse().unwrap(), &[web()], 80);
+        self.harness.join(&host.parse().unwrap(), &[web()], 80);
     }
 
     /// Advances time, and returns the hosts' releases, ordered by host name.
     fn wait(&mut self, seconds: u32) -> String {
-        let play = &mut self.play;
+        let harness = &mut self.harness;
         for _ in 0..seconds {
             if let Some(reading) = &self.window {
-                play.sightings.record_window(&Window::default(), reading.clone(), play.now);
+                harness.sightings.record_window(&Window::default(), reading.clone(), harness.now);
             }
             if let Some(reading) = &self.alarm {
-                for query in wanted_alarms(&play.fleet) {
-                    play.sightings.record_alarm(&query, reading.clone(), play.now, 5 * SECOND);
+                for query in wanted_alarms(&harness.fleet) {
+                    harness.sightings.record_alarm(&query, reading.clone(), harness.now, 5 * SECOND);
                 }
             }
-            let until = play.now + SECOND;
-            while play.step(until) {}
+            let until = harness.now + SECOND;
+            while harness.step(until) {}
         }
-        play.fleet
-            .declaring(&web())
-            .map(|(_, here)| here.current_id().map_or("-", |id| id.as_str()))
-            .collect()
+        let service = web();
+        let hosts = harness.fleet.declaring(&service);
+        hosts.map(|(_, here)| here.current_id().map_or("-", |id| id.as_str())).collect()
     }
 
     /// The name of each hold, and whether it needs a person.
     fn holds(&self) -> Vec<(&str, bool)> {
-        self.play.holds.iter().map(|(hold, _)| (hold.why.name(), hold.needs_person)).collect()
+        self.harness.holds.iter().map(|(hold, _)| (hold.why.name(), hold.needs_person)).collect()
     }
 
     fn phase(&self, id: RolloutId) -> &str {

@@ -38,12 +38,12 @@ fn one_host_alone_forms_a_group() {
 }
 
 #[test]
-fn a_host_may_be_terminated_and_replaced() {
+fn host_may_be_terminated_and_replaced() {
     let formed = run_seeds(Scenario { expected: 3, terminates: true, ..BASE });
     assert!(formed > SEEDS as usize / 2, "only {formed} runs formed a group");
 }
 
 #[test]
-fn each_host_with_a_whole_list_and_none_expected_forms_one_group() {
+fn complete_lists_form_one_group_with_expected_1() {
     assert_eq!(run_seeds(Scenario { expected: 1, partial: false, ..BASE }), SEEDS as usize);
 }

@@ -21,7 +21,7 @@ pub(super) struct Instance {
     fence: Option<Fence>,
     started: Timestamp,
     /// The releases that fail their probe here.
-    pub(super) sick: Vec<&'static str>,
+    pub(super) unhealthy_releases: Vec<&'static str>,
     /// The current process fails its probes.
     pub(super) hangs: bool,
     /// The end of the drain, or `None` while the instance is registered.
@@ -30,7 +30,7 @@ pub(super) struct Instance {
     pub(super) kept: bool,
 }
 
-pub(super) struct Rig {
+pub(super) struct Fixture {
     pub(super) host: Host,
     setup: Setup,
     pub(super) now: Timestamp,
@@ -49,7 +49,7 @@ pub(super) struct Rig {
     pub(super) kill_at: Option<usize>,
 }
 
-impl Rig {
+impl Fixture {
     /// Three instances that serve release `a`.
     pub(super) fn serving(setup: Setup) -> Self {
         let ledger = Ledger { serving: Some(release("a")), fence: Some(fence(1)), ..Ledger::default() };
@@ -57,13 +57,13 @@ impl Rig {
             process: running(release("a").id, fence(1), pid, 0),
             fence: Some(fence(1)),
             started: Timestamp(0),
-            sick: Vec::new(),
+            unhealthy_releases: Vec::new(),
             hangs: false,
             drained: None,
             drain: secs(3),
             kept: true,
         };
-        let mut rig = Self {
+        let mut fixture = Self {
             host: Host::new(setup, ledger.clone()),
             setup,
             now: Timestamp(1_000_000),
@@ -78,8 +78,8 @@ impl Rig {
             effects: 0,
             kill_at: None,
         };
-        rig.restart_agent();
-        rig
+        fixture.restart_agent();
+        fixture
     }
 
     pub(super) fn change_to(&mut self, to: &str) -> &mut Self {
@@ -118,22 +118,22 @@ impl Rig {
 
     #[track_caller]
     pub(super) fn until_act(&mut self, act: &str) -> &mut Self {
-        self.until(|rig| rig.acts.iter().any(|done| done == act))
+        self.until(|fixture| fixture.acts.iter().any(|done| done == act))
     }
 
     #[track_caller]
     pub(super) fn until_ended(&mut self) -> &mut Self {
-        self.until(|rig| rig.assignment.change.is_none())
+        self.until(|fixture| fixture.assignment.change.is_none())
     }
 
     pub(super) fn wait(&mut self, length: Duration) -> &mut Self {
         let end = self.now + length;
-        self.until(|rig| end <= rig.now)
+        self.until(|fixture| end <= fixture.now)
     }
 
     /// The release of each instance, `-` if it does not run.
     pub(super) fn releases(&self) -> String {
-        let release = |one: &Instance| one.process.started().map_or("-".into(), |(_, id)| id.to_string());
+        let release = |instance: &Instance| instance.process.started().map_or("-".into(), |(_, id)| id.to_string());
         self.instances.iter().map(release).collect()
     }
 
@@ -145,28 +145,29 @@ impl Rig {
     }
 
     pub(super) fn set_process(&mut self, number: usize, process: Process) {
-        (self.instances[number].process, self.instances[number].started) = (process, self.now);
+        self.instances[number].process = process;
+        self.instances[number].started = self.now;
         self.instances[number].hangs = false;
         self.changes += 1;
         self.events.push_back(Event::ProcessChanged(self.observe()));
     }
 
     fn observe(&self) -> Observation {
-        let of = |one: &Instance| Observation {
+        let observe_instance = |instance: &Instance| Observation {
             change: self.changes,
-            process: one.process.clone(),
+            process: instance.process.clone(),
             migration: None,
-            fence: one.fence,
+            fence: instance.fence,
             instances: Vec::new(),
             beside: None,
         };
-        merge_observations(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
+        merge_observations(&self.instances.iter().map(observe_instance).collect::<Vec<_>>(), 3)
     }
 
     fn is_healthy(&self, number: usize) -> bool {
-        let one = &self.instances[number];
-        let is_well = |(_, id): (Fence, &ReleaseId)| !one.sick.contains(&id.as_str());
-        one.process.started().is_some_and(is_well) && !one.hangs && one.started + WARM_UP <= self.now
+        let instance = &self.instances[number];
+        let passes_probe = |(_, id): (Fence, &ReleaseId)| !instance.unhealthy_releases.contains(&id.as_str());
+        instance.process.started().is_some_and(passes_probe) && !instance.hangs && instance.started + WARM_UP <= self.now
     }
 
     fn health(&self, number: usize) -> TargetHealth {
@@ -188,7 +189,8 @@ impl Rig {
                 }
             }
             let only = only.unwrap_or_else(|| (0..3).collect());
-            let answer = self.perform(effect, &only.into_iter().map(|it| it as usize).collect::<Vec<_>>());
+            let numbers: Vec<usize> = only.into_iter().map(|number| number as usize).collect();
+            let answer = self.perform(effect, &numbers);
             self.events.extend(answer);
             let serving = (0..3).filter(|number| self.health(*number) == TargetHealth::InService).count();
             self.fewest_serving = self.fewest_serving.min(serving);
@@ -246,37 +248,42 @@ impl Rig {
 
     fn act(&mut self, effect: &Effect, number: usize) {
         let health = self.health(number);
-        let one = &mut self.instances[number];
+        let instance = &mut self.instances[number];
         let act = match effect {
-            Effect::Leave { .. } if one.drained.is_none() => {
-                one.drained = Some(self.now + one.drain);
+            Effect::Leave { .. } if instance.drained.is_none() => {
+                instance.drained = Some(self.now + instance.drain);
                 "leave".to_owned()
             }
-            Effect::Join { .. } if one.drained.take().is_some() => "join".to_owned(),
-            Effect::Stop { fence, .. } if one.process != Process::Stopped => {
+            Effect::Join { .. } if instance.drained.take().is_some() => "join".to_owned(),
+            Effect::Stop { fence, .. } if instance.process != Process::Stopped => {
                 let is_drained = !self.setup.headful || health == TargetHealth::Absent;
                 assert!(
-                    is_drained || !one.process.is_running(),
+                    is_drained || !instance.process.is_running(),
                     "instance {number} is stopped while {health:?}"
                 );
-                (one.fence, one.kept) = (Some(*fence), false);
+                instance.fence = Some(*fence);
+                instance.kept = false;
                 self.set_process(number, Process::Stopped);
                 "stop".to_owned()
             }
-            Effect::VerifyAndStart { fence, release, .. } if !one.process.is_running() => {
-                one.fence = Some(*fence);
+            Effect::VerifyAndStart { fence, release, .. } if !instance.process.is_running() => {
+                instance.fence = Some(*fence);
                 let pid = u32::try_from(self.changes).unwrap();
                 self.set_process(number, running(release.id.clone(), *fence, pid, 0));
                 format!("start {}", release.id)
             }
             Effect::VerifyAndStart { fence, release, .. } => {
                 return assert_eq!(
-                    one.process.started(),
+                    instance.process.started(),
                     Some((*fence, &release.id)),
                     "{number} is occupied"
                 );
             }
-            Effect::KeepRunning { fence, .. } => return (one.fence, one.kept) = (Some(*fence), true),
+            Effect::KeepRunning { fence, .. } => {
+                instance.fence = Some(*fence);
+                instance.kept = true;
+                return;
+            }
             _ => return,
         };
         self.acts.push(format!("{act} {number}"));

@@ -25,7 +25,7 @@ impl Rng {
     }
 }
 
-fn disturb(world: &mut World, rng: &mut Rng) {
+fn inject_fault(world: &mut World, rng: &mut Rng) {
     match rng.below(8) {
         0 => world.crash(),
         1 => world.reboot(),
@@ -45,7 +45,7 @@ fn disturb(world: &mut World, rng: &mut Rng) {
     world.run(Duration::from_millis(rng.below(20_000)));
 }
 
-fn disorder(seed: u64) {
+fn run_seed(seed: u64) {
     let mut rng = Rng(seed);
     let setup = [HEADFUL, HEADFUL, HEADLESS][usize::try_from(rng.below(3)).unwrap()];
     let mut world = serving(setup, Some("a"));
@@ -56,10 +56,12 @@ fn disorder(seed: u64) {
         let from = world.assignment.current.clone();
         world.grant(grant(10 + round, from.as_ref().map(|release| release.id.as_str()), Some(to)));
         for _ in 0..rng.below(12) {
-            disturb(&mut world, &mut rng);
+            inject_fault(&mut world, &mut rng);
         }
         // Stop injecting faults, and let the host recover.
-        (world.partitioned, world.crash_at, world.drain) = (false, None, secs(3));
+        world.partitioned = false;
+        world.crash_at = None;
+        world.drain = secs(3);
         world.api_down_until = world.now;
         world.run(secs(600));
         for id in ["a", "b", "c"] {
@@ -75,14 +77,14 @@ fn disorder(seed: u64) {
         world.run(secs(120));
         let serving = world.host.ledger().serving.clone();
         assert_eq!(world.running(), serving.as_ref().map(|release| release.id.as_str()), "{what}");
-        assert_eq!(world.assignment.current, serving, "the fleet believes otherwise; {what}");
+        assert_eq!(world.assignment.current, serving, "the fleet records another release; {what}");
         assert_eq!(world.assignment.availability, Availability::In, "{what}");
     }
 }
 
 #[test]
-fn whatever_happens_the_host_ends_in_service_and_the_fleet_knows_with_what() {
+fn host_recovers_from_random_faults() {
     for seed in 0..80 {
-        disorder(seed);
+        run_seed(seed);
     }
 }

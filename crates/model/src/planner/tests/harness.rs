@@ -81,10 +81,10 @@ impl Harness {
         let revision = Revision(self.fleet.revision.0 + 1);
         let reply = self.fleet.apply(revision, &command);
         crate::test_log::save(revision, &command);
-        let news = self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
-        let mut news: Vec<Event> = news.map(|event| Event::clone(event)).collect();
-        news.reverse();
-        self.events.extend(news.into_iter().map(|event| (self.now, event)));
+        let new_events = self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
+        let mut new_events: Vec<Event> = new_events.map(|event| Event::clone(event)).collect();
+        new_events.reverse();
+        self.events.extend(new_events.into_iter().map(|event| (self.now, event)));
         reply
     }
 
@@ -105,10 +105,11 @@ impl Harness {
             self.sightings.observe(&self.fleet, self.now);
             let plan = plan(&self.fleet, &self.sightings, self.now);
             let busy = has_reported || !plan.acts.is_empty();
-            (self.holds, self.wake) = (plan.holds, plan.wake);
+            self.holds = plan.holds;
+            self.wake = plan.wake;
             for act in plan.acts {
                 let reply = self.apply(act.clone());
-                assert!(round < 500, "it spins at {:?}: {act:?} is answered with {reply:?}", self.now);
+                assert!(round < 500, "livelock at {:?}: {act:?} got {reply:?}", self.now);
             }
             if !busy {
                 return;
@@ -131,7 +132,7 @@ impl Harness {
             self.actors[at].assign(view, self.now);
             if let Some(report) = self.actors[at].next_report(self.now) {
                 let reply = self.apply(Act::Report { host, service, report: report.clone() });
-                self.actors[at].hear(&report, &reply, self.now);
+                self.actors[at].handle_reply(&report, &reply, self.now);
                 has_reported = true;
             }
         }

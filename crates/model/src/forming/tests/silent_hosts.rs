@@ -3,7 +3,7 @@
 use super::*;
 
 /// Creates a host that has responses from all peers except `silent`.
-fn waits(name: &str, expected: usize, listed: &str, silent: &str) -> Former {
+fn waiting_host(name: &str, expected: usize, listed: &str, silent: &str) -> Former {
     let mut former = former(name, expected);
     let _ = former.handle(list(listed), at(0));
     for other in listed.split_whitespace().filter(|other| *other != name && !silent.contains(other)) {
@@ -13,25 +13,25 @@ fn waits(name: &str, expected: usize, listed: &str, silent: &str) -> Former {
 }
 
 #[test]
-fn a_host_that_does_not_answer_is_left_out_once_it_was_waited_for() {
-    let mut h1 = waits("h1", 3, "h1 h2 h3 h4", "h4");
+fn silent_host_is_omitted_after_the_timeout() {
+    let mut h1 = waiting_host("h1", 3, "h1 h2 h3 h4", "h4");
     let _ = h1.handle(Event::DeadlinePassed, at(19_999));
     assert_eq!(h1.record().standing, FormingState::Free);
     let _ = h1.handle(Event::DeadlinePassed, at(20_499));
-    let roster = h1.record().bound().expect("it proposes");
+    let roster = h1.record().bound().expect("h1 should propose");
     assert_eq!((roster.seats.len(), roster.seat(&id("h4"))), (3, None));
     assert!(roster.without.contains_key(&id("h4")));
 }
 
 #[test]
-fn nobody_is_left_out_by_table() {
+fn silent_hosts_are_not_omitted_when_unsafe() {
     for (what, expected, listed, silent) in [
         ("fewer answer than are expected", 3, "h1 h2 h3 h4", "h3 h4"),
         ("fewer than half are expected", 2, "h1 h2 h3 h4", "h4"),
         ("the oldest is silent", 2, "h1 h2 h3", "h1"),
     ] {
         let name = if silent.contains("h1") { "h3" } else { "h1" };
-        let mut former = waits(name, expected, listed, silent);
+        let mut former = waiting_host(name, expected, listed, silent);
         for now in (500..100_000).step_by(500) {
             let _ = former.handle(Event::DeadlinePassed, at(now));
             for other in listed.split(' ').filter(|other| *other != name && !silent.contains(other)) {
@@ -43,9 +43,9 @@ fn nobody_is_left_out_by_table() {
 }
 
 #[test]
-fn the_oldest_is_left_out_where_all_were_launched_together() {
+fn oldest_is_omitted_only_if_launched_together() {
     for (together, is_bound) in [(None, false), (Some(1), false), (Some(2), true)] {
-        let mut h2 = waits("h2", 2, "h1 h2 h3", "h1");
+        let mut h2 = waiting_host("h2", 2, "h1 h2 h3", "h1");
         h2.options.together = together;
         let _ = h2.handle(Event::DeadlinePassed, at(20_499));
         let _ = h2.handle(response_from("h3", no_group()), at(20_500));
@@ -55,7 +55,7 @@ fn the_oldest_is_left_out_where_all_were_launched_together() {
 }
 
 /// The response of a host that knows `listed` to a roster of h1 to h3 that omits h4.
-fn asked(expected: usize, listed: &str, patience: Option<Duration>) -> Said {
+fn response_to_partial_roster(expected: usize, listed: &str, patience: Option<Duration>) -> Said {
     let mut h2 = former("h2", expected);
     h2.options.patience = patience;
     let _ = h2.handle(list(listed), at(0));
@@ -70,25 +70,25 @@ fn asked(expected: usize, listed: &str, patience: Option<Duration>) -> Said {
 }
 
 #[test]
-fn whoever_is_asked_checks_it_for_itself() {
-    assert!(matches!(asked(3, "h1 h2 h3 h4", Some(PATIENCE)), Said::Agreed { .. }));
+fn recipient_validates_omitted_hosts() {
+    assert!(matches!(response_to_partial_roster(3, "h1 h2 h3 h4", Some(PATIENCE)), Said::Agreed { .. }));
     for (what, expected, listed, patience, missing) in [
         ("it knows one more, who was not waited for", 3, "h1 h2 h3 h4 h5", Some(PATIENCE), "h5"),
         ("it expects fewer than half", 2, "h1 h2 h3 h4", Some(PATIENCE), "h4"),
         ("its release waits for everybody", 3, "h1 h2 h3 h4", None, "h4"),
     ] {
-        let Said::Refused { why, .. } = asked(expected, listed, patience) else {
-            panic!("it agrees: {what}")
+        let Said::Refused { why, .. } = response_to_partial_roster(expected, listed, patience) else {
+            panic!("expected a refusal: {what}")
         };
         assert_eq!(why, Refusal::LeavesOut(vec![listing(missing)]), "{what}");
     }
 }
 
 #[test]
-fn who_is_insisted_on_is_waited_for_again() {
-    let mut h1 = waits("h1", 3, "h1 h2 h3 h4", "h4");
+fn refused_omission_restarts_the_timeout() {
+    let mut h1 = waiting_host("h1", 3, "h1 h2 h3 h4", "h4");
     let _ = h1.handle(Event::DeadlinePassed, at(20_000));
-    let offered = h1.record().bound().expect("it proposes").clone();
+    let offered = h1.record().bound().expect("h1 should propose").clone();
     let why = Refusal::LeavesOut(vec![listing("h4")]);
     let cluster = offered.cluster.clone();
     let _ = h1.handle(response_from("h2", Said::Refused { cluster: cluster.clone(), why }), at(20_001));
@@ -105,15 +105,15 @@ fn who_is_insisted_on_is_waited_for_again() {
 }
 
 #[test]
-fn who_answered_and_is_gone_since_is_left_out_too() {
-    let mut h1 = waits("h1", 3, "h1 h2 h3 h4 h5", "h4");
+fn host_that_stops_responding_is_omitted() {
+    let mut h1 = waiting_host("h1", 3, "h1 h2 h3 h4 h5", "h4");
     for now in (100..22_000).step_by(100) {
         let _ = h1.handle(Event::DeadlinePassed, at(now));
         for host in ["h2", "h5"] {
             let _ = h1.handle(response_from(host, no_group()), at(now));
         }
     }
-    let roster = h1.record().bound().expect("it proposes");
+    let roster = h1.record().bound().expect("h1 should propose");
     let seats: Vec<&str> = roster.seats.iter().map(|seat| seat.identity.host.as_str()).collect();
     assert_eq!(seats, ["h1", "h2", "h5"], "h3 has answered once");
 }

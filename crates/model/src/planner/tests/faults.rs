@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{play::SILENT_AFTER, script::release, walk::Walk};
+use super::{harness::SILENT_AFTER, script::release, walk::Walk};
 use crate::{
     HostId, Policy, ReleaseId, RolloutId,
     fleet::{Act, Cause, Evidence, MigrationEnd, Request, Step, Verdict},
@@ -14,7 +14,7 @@ const RELEASES: [&str; 8] = ["r1", "r2", "r3", "r4", "m1", "m2", "m3", "m4"];
 
 impl Walk {
     fn random_host(&mut self) -> Option<HostId> {
-        let hosts: Vec<HostId> = self.play.actors.iter().map(|actor| actor.host.clone()).collect();
+        let hosts: Vec<HostId> = self.harness.actors.iter().map(|actor| actor.host.clone()).collect();
         (!hosts.is_empty()).then(|| self.rng.pick(&hosts).clone())
     }
 
@@ -31,17 +31,17 @@ impl Walk {
         ];
         let end = self.rng.pick(&ends).clone();
         match what {
-            0..=2 => drop(self.play.silent.insert(host.clone())),
-            3..=5 => self.play.silent.clear(),
+            0..=2 => drop(self.harness.silent.insert(host.clone())),
+            3..=5 => self.harness.silent.clear(),
             6 if self.rng.one_in(2) => {
-                self.play.actors.retain(|actor| actor.host != host);
+                self.harness.actors.retain(|actor| actor.host != host);
                 self.act(Act::Depart { host: host.clone(), evidence: Evidence::Terminated });
             }
-            7 if self.play.actors.len() < 6 => self.join(),
-            8 => self.play.sightings = Sightings::new(SILENT_AFTER, self.play.now),
+            7 if self.harness.actors.len() < 6 => self.join(),
+            8 => self.harness.sightings = Sightings::new(SILENT_AFTER, self.harness.now),
             _ => (),
         }
-        for actor in self.play.actors_of(&host) {
+        for actor in self.harness.actors_of(&host) {
             let behaviour = &mut actor.behaviour;
             match what {
                 9 => drop(behaviour.fails.insert(release.clone())),
@@ -63,7 +63,7 @@ impl Walk {
     /// Proposes random steps, as a faulty leader might. They may violate the policy, but must not break an invariant.
     pub(super) fn propose_random_steps(&mut self) {
         let Some(host) = self.random_host() else { return };
-        let service = &self.play.fleet.services[&self.web];
+        let service = &self.harness.fleet.services[&self.web];
         let rollouts: Vec<RolloutId> = service.rollouts.keys().rev().take(3).copied().collect();
         if rollouts.is_empty() {
             return;

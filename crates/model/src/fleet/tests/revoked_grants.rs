@@ -12,10 +12,10 @@ fn granted() -> Lab {
 }
 
 #[test]
-fn a_grant_is_taken_back_when_another_host_falls_out() {
+fn grant_is_revoked_when_capacity_drops() {
     type Falls = fn(&mut Lab);
     let table: &[(&str, Falls)] = &[
-        ("out", |lab| drop(lab.falls_out(4, Cause::Surroundings))),
+        ("out", |lab| drop(lab.report_out(4, Cause::Surroundings))),
         ("silent", |lab| drop(lab.silent(4))),
         ("less may be out", |lab| drop(lab.ask(Request::SetPolicy { policy: policy(1) }))),
     ];
@@ -34,20 +34,20 @@ fn a_grant_is_taken_back_when_another_host_falls_out() {
 }
 
 #[test]
-fn a_host_that_has_begun_goes_on() {
+fn started_change_is_not_revoked() {
     let mut lab = granted();
     lab.begins(1);
     lab.begins(2);
-    lab.falls_out(4, Cause::Surroundings);
+    lab.report_out(4, Cause::Surroundings);
     lab.silent(3);
     lab.changes(1);
     lab.changes(2);
 }
 
 #[test]
-fn an_included_host_that_is_out_takes_room() {
+fn including_an_unavailable_host_revokes_a_grant() {
     let mut lab = Lab::serving_with(4, policy(2));
-    lab.falls_out(4, Cause::Surroundings);
+    lab.report_out(4, Cause::Surroundings);
     lab.ask(Request::Exclude { host: h(4) });
     lab.staged("b");
     lab.wave(&[1, 2, 3]);
@@ -58,26 +58,26 @@ fn an_included_host_that_is_out_takes_room() {
 }
 
 #[test]
-fn a_sick_host_that_recovers_before_it_has_begun_needs_room_like_any_other() {
+fn recovered_host_needs_budget_for_its_grant() {
     let mut lab = Lab::serving(3);
     lab.staged("b");
     lab.wave(&[1, 2, 3]);
-    lab.falls_out(1, Cause::Surroundings);
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
     lab.grant(1).unwrap();
     lab.availability(1, Availability::In, Cause::Surroundings);
-    assert_eq!(lab.here(1).change, None, "h2 is out, and one may be");
+    assert_eq!(lab.here(1).change, None, "h2 uses the whole budget");
     assert_eq!(lab.grant(2), Ok(()));
 }
 
 #[test]
-fn a_host_that_stays_out_keeps_its_grant() {
+fn host_that_stays_out_keeps_its_grant() {
     let mut lab = Lab::serving(3);
     lab.staged("b");
     lab.wave(&[1, 2, 3]);
-    lab.falls_out(1, Cause::Surroundings);
+    lab.report_out(1, Cause::Surroundings);
     lab.grant(1).unwrap();
-    lab.falls_out(2, Cause::Surroundings);
+    lab.report_out(2, Cause::Surroundings);
     assert!(lab.here(1).change.is_some());
     lab.changes(1);
 }

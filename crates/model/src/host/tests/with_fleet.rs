@@ -148,7 +148,7 @@ fn together(setup: Setup) -> World {
 }
 
 #[test]
-fn releases_follow_each_other() {
+fn consecutive_pushes_complete() {
     for setup in [HEADFUL, HEADLESS, BARE] {
         let mut world = together(setup);
         world.push("a");
@@ -162,7 +162,7 @@ fn releases_follow_each_other() {
 }
 
 #[test]
-fn a_release_that_fails_is_taken_back_and_the_fleet_agrees_on_what_runs() {
+fn host_and_fleet_agree_after_a_rollback() {
     for behaviour in [
         Behaviour { in_service: None, ..GOOD },
         Behaviour { healthy: None, ..GOOD },
@@ -181,7 +181,7 @@ fn a_release_that_fails_is_taken_back_and_the_fleet_agrees_on_what_runs() {
 }
 
 #[test]
-fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
+fn drained_host_recovers_from_a_broken_slot() {
     // The maintenance continues: the host gets a new slot, and is admitted normally.
     let mut world = together(HEADFUL);
     world.push("a");
@@ -191,7 +191,7 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
     world.ask(Request::BreakSlot { host: h1() });
     world.run(secs(30));
     assert_eq!(world.running(), None, "it stays out: {:?}", world.acts);
-    let change = world.assignment.change.clone().expect("a slot of its own again");
+    let change = world.assignment.change.clone().expect("the host should get a new slot");
     assert_eq!((change.phase, change.park), (PhaseKind::Parked, true));
     world.ask(Request::Admit { host: h1() });
     assert!(world.run_until(secs(60), |world| world.assignment.availability == Availability::In));
@@ -213,7 +213,7 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
 }
 
 #[test]
-fn a_release_that_is_gone_from_a_host_is_told_and_staged_again() {
+fn lost_release_is_reported_and_restaged() {
     let mut world = together(HEADFUL);
     world.push("a");
     world.clear_history();
@@ -223,18 +223,18 @@ fn a_release_that_is_gone_from_a_host_is_told_and_staged_again() {
     let known = |world: &World| world.assignment.staged.contains(&release("a").id);
     assert!(
         world.run_until(secs(20), |world| !known(world)),
-        "the fleet learns of it: {:?}",
+        "the loss was not reported: {:?}",
         world.report_names()
     );
-    assert!(world.run_until(secs(60), known), "and that it is here again: {:?}", world.report_names());
+    assert!(world.run_until(secs(60), known), "not staged again: {:?}", world.report_names());
     assert_eq!(world.report_names().last().map(String::as_str), Some("staged a"));
-    assert_eq!(world.report_count("not staged a"), 2, "that it is gone, and why it could not be fetched");
-    assert_eq!(world.running(), Some("a"), "what runs is not touched");
+    assert_eq!(world.report_count("not staged a"), 2, "one for the loss, one for the failed fetch");
+    assert_eq!(world.running(), Some("a"), "the process keeps running");
     assert_eq!(world.refusals(), [""; 0]);
 }
 
 #[test]
-fn maintenance_and_a_restart_pass_through_the_same_grants() {
+fn drain_admit_and_restart_complete() {
     let mut world = together(HEADFUL);
     world.push("a");
     world.clear_history();

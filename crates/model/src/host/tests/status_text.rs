@@ -5,12 +5,12 @@ use super::{
     *,
 };
 
-fn run_to(setup: Setup, phase: PhaseKind, good: Behaviour) -> World {
+fn run_to(setup: Setup, phase: PhaseKind, behaviour: Behaviour) -> World {
     let mut world = serving(setup, Some("a"));
-    world.set_behaviour("b", good);
+    world.set_behaviour("b", behaviour);
     world.change(Some("a"), Some("b"));
-    let there = |world: &World| world.host.sighting(world.now).phase == phase;
-    assert!(world.run_until(secs(300), there), "it never was {phase:?}");
+    let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
+    assert!(world.run_until(secs(300), in_phase), "never reached {phase:?}");
     world
 }
 
@@ -19,7 +19,7 @@ fn waits_for(world: &World) -> String {
 }
 
 #[test]
-fn a_probe_that_does_not_pass_and_one_that_cannot_be_made_are_told_apart() {
+fn failing_and_unrunnable_probes_differ_in_status() {
     let mut world = run_to(HEADLESS, PhaseKind::Probing, Behaviour { healthy: Some(secs(50)), ..GOOD });
     world.run(secs(10));
     assert_eq!(waits_for(&world), "the probe to pass, up to 50s left");
@@ -29,17 +29,17 @@ fn a_probe_that_does_not_pass_and_one_that_cannot_be_made_are_told_apart() {
 }
 
 #[test]
-fn a_soak_whose_balancer_says_something_else_for_once_is_not_over_yet() {
+fn paused_soak_waits_for_the_balancer() {
     let mut world = run_to(HEADFUL, PhaseKind::Soaking, GOOD);
     world.run(secs(1));
     world.unhealthy_until = world.now + Duration::from_millis(1_500);
     world.run(Duration::from_millis(1_200));
     assert_ne!(world.host.wait.not_in_service, 0);
-    assert_eq!(waits_for(&world), "the balancer to report it in service", "its soak stands still");
+    assert_eq!(waits_for(&world), "the balancer to report it in service", "the soak is paused");
 }
 
 #[test]
-fn a_soak_that_is_over_but_for_a_probe_waits_for_that() {
+fn elapsed_soak_waits_for_the_probe() {
     let mut world = run_to(HEADLESS, PhaseKind::Soaking, GOOD);
     // The next probe is due shortly after the end of the soak.
     world.run(Duration::from_millis(3_900));
@@ -49,7 +49,7 @@ fn a_soak_that_is_over_but_for_a_probe_waits_for_that() {
 }
 
 #[test]
-fn a_host_that_serves_nothing_is_in_no_trouble_and_one_that_is_out_says_why() {
+fn trouble_is_set_for_outages_but_not_idle_hosts() {
     let mut world = serving(HEADFUL, None);
     world.run(secs(30));
     assert_eq!(world.host.sighting(world.now).trouble, None);

@@ -183,7 +183,8 @@ impl World {
             assert!(gone || !self.setup.headful, "P4: stopped while the balancer says {:?}", self.standing());
             self.acts.push("stop".into());
         }
-        (self.process, self.keep) = (Process::Stopped, false);
+        self.process = Process::Stopped;
+        self.keep = false;
         self.notify();
         Ok(self.observed())
     }

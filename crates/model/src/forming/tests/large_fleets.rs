@@ -9,7 +9,7 @@ const STEP: u64 = 10;
 #[derive(Debug)]
 struct Formed {
     millis: u64,
-    questions: usize,
+    requests: usize,
 }
 
 /// Forms a cluster of hosts that all list each other. All start at once, except the `absent` ones.
@@ -17,43 +17,43 @@ fn form(hosts: u8, absent: &[u8]) -> Option<Formed> {
     let names: Vec<String> = (1..=hosts).map(|number| format!("h{number}")).collect();
     let expected = usize::from(hosts) / 2 + 1;
     let mut formers: Vec<Former> = names.iter().map(|name| former(name, expected)).collect();
-    let there: Vec<usize> =
+    let present: Vec<usize> =
         (0..usize::from(hosts)).filter(|host| !absent.contains(&host_number(*host))).collect();
-    let mut mail: Vec<(usize, Event, Option<usize>)> =
-        there.iter().map(|host| (*host, list(&names.join(" ")), None)).collect();
-    let mut questions = 0;
+    let mut queue: Vec<(usize, Event, Option<usize>)> =
+        present.iter().map(|host| (*host, list(&names.join(" ")), None)).collect();
+    let mut requests = 0;
     for step in 0..12_000 {
         let now = step * STEP;
-        for host in &there {
+        for host in &present {
             if formers[*host].deadline().is_some_and(|due| due <= at(now)) {
-                mail.push((*host, Event::DeadlinePassed, None));
+                queue.push((*host, Event::DeadlinePassed, None));
             }
         }
-        for (host, event, asker) in std::mem::take(&mut mail) {
+        for (host, event, asker) in std::mem::take(&mut queue) {
             for effect in formers[host].handle(event, at(now)) {
-                let back = id(&names[host]);
+                let responder = id(&names[host]);
                 match effect {
                     Effect::Ask { to, ask, .. } => {
-                        questions += 1;
+                        requests += 1;
                         let to = usize::from(number(to.as_str())) - 1;
-                        if there.contains(&to) {
-                            mail.push((to, Event::Asked(ask), Some(host)));
+                        if present.contains(&to) {
+                            queue.push((to, Event::Asked(ask), Some(host)));
                         }
                     }
                     Effect::Reply(answer) => {
-                        mail.push((asker.unwrap(), Event::Answered { to: back, answer }, None));
+                        queue.push((asker.unwrap(), Event::Answered { to: responder, answer }, None));
                     }
                     Effect::Initialise(Roster { cluster, .. }) => {
-                        mail.push((host, Event::Initialised { cluster }, None));
+                        queue.push((host, Event::Initialised { cluster }, None));
                     }
-                    Effect::Join { cluster, .. } => mail.push((host, Event::Joined { cluster }, None)),
+                    Effect::Join { cluster, .. } => queue.push((host, Event::Joined { cluster }, None)),
                     Effect::Persist(_) | Effect::Refuse(_) => {}
                 }
             }
         }
-        let first = formers[there[0]].cluster();
-        if first.is_some() && there.iter().all(|host| formers[*host].cluster() == first) {
-            return Some(Formed { millis: now, questions });
+        let first = formers[present[0]].cluster();
+        if first.is_some() && present.iter().all(|host| formers[*host].cluster() == first) {
+            return Some(Formed { millis: now, requests });
         }
     }
     None
@@ -64,26 +64,26 @@ fn host_number(host: usize) -> u8 {
 }
 
 #[test]
-fn many_hosts_form_with_a_few_questions_each() {
-    let formed = form(200, &[]).expect("200 hosts form");
-    assert!(formed.questions < 200 * 20 && formed.millis < 15_000, "{formed:?}");
+fn large_fleet_forms_with_few_requests_per_host() {
+    let formed = form(200, &[]).expect("200 hosts should form a cluster");
+    assert!(formed.requests < 200 * 20 && formed.millis < 15_000, "{formed:?}");
 }
 
 #[test]
-fn hosts_that_never_start_are_left_for_later_but_for_the_oldest() {
+fn absent_hosts_are_omitted_except_the_oldest() {
     for absent in [&[2][..], &[60], &[2, 3, 4, 60]] {
         let formed = form(60, absent).unwrap_or_else(|| panic!("59 hosts do not form without {absent:?}"));
         assert!(formed.millis < 60_000, "without {absent:?}: {formed:?}");
     }
     assert!(form(5, &[3]).is_some());
-    assert!(form(5, &[1]).is_none(), "the oldest is away: it may have a group");
+    assert!(form(5, &[1]).is_none(), "the absent oldest host may have a cluster");
     assert!(form(5, &[3, 4, 5]).is_none(), "fewer than are expected");
 }
 
 #[test]
-fn whoever_asks_hundreds_of_hosts_to_agree_makes_one_copy_of_the_roster() {
+fn agree_requests_share_one_roster_allocation() {
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Agreed(roster(1, "h1 h2 h3"))));
-    let mine = h1.record().bound().expect("it has agreed").seats.clone();
+    let mine = h1.record().bound().expect("h1 should be bound to a roster").seats.clone();
     let asked = h1.handle(Event::DeadlinePassed, at(0));
     let sent = asked.iter().filter_map(|effect| match effect {
         Effect::Ask { ask: Ask { question: Question::Agree(roster), .. }, .. } => Some(&roster.seats),

@@ -7,7 +7,7 @@ fn settled(world: &World) -> bool {
 }
 
 #[test]
-fn no_change_begins_before_the_store_has_said_what_is_here() {
+fn change_waits_for_the_store_listing() {
     let mut world = serving(HEADFUL, Some("a"));
     world.store_is_gone = true;
     world.crash();
@@ -19,7 +19,7 @@ fn no_change_begins_before_the_store_has_said_what_is_here() {
 }
 
 #[test]
-fn asked_to_go_back_while_it_asks_for_leave_to_begin_it_does_not_begin() {
+fn revert_during_the_start_request_abandons() {
     let mut world = serving(HEADFUL, Some("a"));
     world.fleet_latency = secs(1);
     world.change(Some("a"), Some("b")).run(Duration::from_millis(500));
@@ -34,7 +34,7 @@ fn asked_to_go_back_while_it_asks_for_leave_to_begin_it_does_not_begin() {
 }
 
 #[test]
-fn a_change_that_the_fleet_has_lost_is_called_done_only_once_it_is_seen_in_service() {
+fn lost_change_is_abandoned_unless_in_service() {
     let mut world = serving(HEADFUL, Some("a"));
     world.registration = super::balancer::Registration::Absent;
     world.assignment.change =
@@ -59,7 +59,7 @@ fn a_change_that_the_fleet_has_lost_is_called_done_only_once_it_is_seen_in_servi
 }
 
 #[test]
-fn every_report_has_a_name_of_its_own() {
+fn report_ids_increase() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.stage = vec![release("b"), release("c"), release("x")];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
@@ -72,7 +72,7 @@ fn every_report_has_a_name_of_its_own() {
 }
 
 #[test]
-fn each_new_reason_why_a_release_is_not_here_is_told_once_and_it_is_fetched_less_and_less_often() {
+fn staging_errors_are_deduplicated_and_back_off() {
     let mut world = serving(HEADFUL, Some("a"));
     world.stage_faults = 4;
     world.assignment.stage = vec![release("x")];
@@ -93,7 +93,7 @@ fn each_new_reason_why_a_release_is_not_here_is_told_once_and_it_is_fetched_less
 }
 
 #[test]
-fn a_process_is_kept_running_after_every_change() {
+fn process_is_kept_running_after_every_change() {
     let mut world = serving(HEADFUL, Some("a"));
     world.assignment.keep = world.staged.clone();
     for (revision, from, to) in [(5, "a", "b"), (6, "b", "c")] {
@@ -107,11 +107,12 @@ fn a_process_is_kept_running_after_every_change() {
 }
 
 #[test]
-fn what_runs_is_not_told_in_the_middle_of_a_change_that_the_fleet_has_lost() {
+fn runs_is_not_reported_during_a_change() {
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
-    (world.assignment.change, world.assignment.current) = (None, Some(release("z")));
+    world.assignment.change = None;
+    world.assignment.current = Some(release("z"));
     world.assign();
     world.run(secs(2));
     assert_eq!(world.report_count("runs"), 0, "{:?}", world.report_names());

@@ -123,14 +123,14 @@ impl Snapshot {
             }
         }
         if let Some(last) = last.filter(|last| service.quarantine.contains_key(*last)) {
-            return Err(format!("P6: {last} is what joiners get, and condemned"));
+            return Err(format!("P6: the last completed release {last} is quarantined"));
         }
         let Some(active) = service.active() else { return Ok(()) };
         let target = active.target.as_ref().map(|target| &target.id);
         let is_quarantined = target.is_some_and(|target| service.quarantine.contains_key(target));
         let stopped = matches!(active.phase, RolloutPhase::Halted { during: Halting::Rolling, .. });
         if is_quarantined && !stopped {
-            return Err(format!("P6: {} is {}, to a condemned release", active.id, active.phase));
+            return Err(format!("P6: {} is {} with a quarantined target", active.id, active.phase));
         }
         if matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Queued) {
             return Err(format!("{} is under way, but {}", active.id, active.phase));
@@ -175,17 +175,15 @@ fn check_grant(
 ) -> Result<(), String> {
     check_capacity(fleet, name, service, host, here.availability)?;
     let policy = &service.policy;
-    let back = service.active().is_some_and(|active| {
+    let is_rollback = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && change.purpose == Purpose::Rollout(active.id)
     });
     let slots =
-        if back { policy.rollback_parallel.max(policy.max_unavailable) } else { policy.max_unavailable };
-    let taken = fleet
-        .declaring(name)
-        .filter(|(_, here)| here.counts_toward_capacity() && here.change.is_some())
-        .count();
-    if here.counts_toward_capacity() && (slots.get() as usize) < taken {
+        if is_rollback { policy.rollback_parallel.max(policy.max_unavailable) } else { policy.max_unavailable };
+    let counted = fleet.declaring(name).filter(|(_, here)| here.counts_toward_capacity());
+    let taken = counted.filter(|(_, here)| here.change.is_some()).count();
+    if here.counts_toward_capacity() && taken > slots.get() as usize {
         return Err(format!("P1: {taken} slots are taken of {slots}, the last by {host}"));
     }
     let park = change.purpose == Purpose::Park;
@@ -194,7 +192,7 @@ fn check_grant(
     }
     let Some(to) = change.to.as_ref().filter(|_| !park) else { return Ok(()) };
     if service.quarantine.contains_key(&to.id) {
-        return Err(format!("P6: {host} got a slot for the condemned {}", to.id));
+        return Err(format!("P6: {host} got a slot for the quarantined {}", to.id));
     }
     if !service.migration(to, host).allows_start() {
         return Err(format!("P3: {host} got a slot for {}, which is not migrated", to.id));
@@ -213,12 +211,12 @@ fn check_capacity(
     host: &HostId,
     availability: Availability,
 ) -> Result<(), String> {
-    let sums = fleet.declaring(name).any(|(other, here)| other == host && here.counts_toward_capacity());
+    let is_counted = fleet.declaring(name).any(|(other, here)| other == host && here.counts_toward_capacity());
     let out =
         fleet.declaring(name).filter(|(_, here)| here.counts_toward_capacity() && here.is_out()).count();
     let limit = service.policy.max_unavailable.get() as usize;
-    if sums && availability != Availability::Out && limit < out {
-        return Err(format!("P1: {host} is taken out, and {out} are out then, of {limit}"));
+    if is_counted && availability != Availability::Out && out > limit {
+        return Err(format!("P1: taking {host} out makes {out} unavailable, limit {limit}"));
     }
     Ok(())
 }
