@@ -4,7 +4,7 @@
 //! changes to this host, the planner runs while this agent is the leader, `raft` replicates the fleet state, and any
 //! agent serves any client over gRPC.
 //!
-//! This crate makes no decisions: logic that chooses what happens to a service belongs in `model`.
+//! This crate manages the cluster itself, such as its voters and access control. Rollout decisions belong in `model`.
 //!
 //! The top-level modules form layers, and each imports only those below it. docs/ARCHITECTURE.md lists them in order.
 //!

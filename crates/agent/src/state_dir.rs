@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_keeps_its_identity_and_belongs_to_one_host_and_one_agent() {
+    fn state_dir_keeps_identity_and_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let first = StateDir::open(dir.path(), &host("h1")).unwrap();
         let state = first.state();

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_run_and_error_are_kept_until_a_success_or_the_end() {
+    async fn task_error_is_kept_until_success_or_exit() {
         let tasks = Tasks::new(watch::Sender::default());
         let (send, results) = mpsc::channel(1);
         let (ready, mut is_ready) = mpsc::channel(1);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_panic_in_a_detached_task_ends_the_agent_and_names_the_task() {
+    async fn detached_task_panic_stops_agent_and_names_task() {
         let (failed, mut failure) = watch::channel(None);
         Tasks::new(failed).spawn("relay", async { panic!("out of {}", "luck".to_owned()) });
         let reason = failure.wait_for(Option::is_some).await.unwrap().clone();

@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(10);
 
 /// A temporary directory with keepers and their services. Dropping it kills all of them.
-struct World {
+struct Fixture {
     dir: TempDir,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self { dir: tempfile::tempdir().unwrap() }
     }
@@ -61,7 +61,7 @@ impl World {
     fn launch(&self, revision: u64, release: &str) -> Launch {
         let program = self.path().join(format!("serve-{release}"));
         let script =
-            "#!/bin/sh\necho \"$DEPLOYINATOR_INSTANCE at $PORT\" >> \"$SAID\"\nwhile :; do sleep 0.1; done\n";
+            "#!/bin/sh\necho \"$DEPLOYINATOR_INSTANCE at $PORT\" >> \"$START_LOG\"\nwhile :; do sleep 0.1; done\n";
         if !program.exists() {
             fs::write(&program, script).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -72,7 +72,7 @@ impl World {
             program,
             environment: BTreeMap::from([
                 ("PATH".to_owned(), "/usr/bin:/bin".to_owned()),
-                ("SAID".to_owned(), self.path().join(format!("said-{release}")).display().to_string()),
+                ("START_LOG".to_owned(), self.path().join(format!("starts-{release}")).display().to_string()),
             ]),
             working_directory: self.path().to_owned(),
             manner: ExecOptions::default(),
@@ -80,17 +80,17 @@ impl World {
     }
 
     /// Waits for the given number of a release's instances to start, and returns their records.
-    async fn said(&self, release: &str, count: usize) -> BTreeSet<String> {
+    async fn wait_for_starts(&self, release: &str, count: usize) -> BTreeSet<String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let text = fs::read_to_string(self.path().join(format!("said-{release}"))).unwrap_or_default();
+            let text = fs::read_to_string(self.path().join(format!("starts-{release}"))).unwrap_or_default();
             let lines: BTreeSet<String> = text.lines().map(str::to_owned).collect();
             if lines.len() == count {
                 return lines;
             }
             assert!(
                 Instant::now() < deadline,
-                "deadline has elapsed: waited {TIMEOUT:?} until {count} of {release} said: {lines:?}"
+                "deadline has elapsed: waited {TIMEOUT:?} until {count} of {release} started: {lines:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -101,15 +101,15 @@ impl World {
         let dir = self.path().as_os_str().as_encoded_bytes();
         let pids =
             fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        let of_world = |pid: &i32| {
+        let is_ours = |pid: &i32| {
             let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             arguments.windows(dir.len()).any(|window| window == dir)
         };
-        pids.filter(of_world).filter_map(Pid::from_raw).collect()
+        pids.filter(is_ours).filter_map(Pid::from_raw).collect()
     }
 }
 
-impl Drop for World {
+impl Drop for Fixture {
     fn drop(&mut self) {
         // Kill keepers first, or they would restart services. A second scan finds processes started in between.
         for _ in 0..3 {
@@ -142,52 +142,52 @@ fn runs(seen: &Observation) -> bool {
 }
 
 #[tokio::test]
-async fn they_outlive_their_agent_and_what_was_broken_off_is_gone_on_with() {
-    let world = World::new();
-    let seen = world.agent(3).start(&world.launch(1, "a")).await.unwrap();
+async fn instances_survive_agent_and_interrupted_work_resumes() {
+    let fixture = Fixture::new();
+    let seen = fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap();
     let first = pids(&seen);
     assert_eq!(first.len(), 3, "{seen:?}");
-    let said: BTreeSet<String> = (0..3).map(|n| format!("{n} at {}", 8080 + n)).collect();
-    assert_eq!(world.said("a", 3).await, said);
+    let expected: BTreeSet<String> = (0..3).map(|n| format!("{n} at {}", 8080 + n)).collect();
+    assert_eq!(fixture.wait_for_starts("a", 3).await, expected);
 
     // The agent crashed after the first of three stops. The next agent sees a running service, and stops it.
-    world.keeper(0).stop(fence(2), GRACE).await.unwrap();
-    let agent = world.agent(3);
+    fixture.keeper(0).stop(fence(2), GRACE).await.unwrap();
+    let agent = fixture.agent(3);
     let seen = agent.observe().await.unwrap();
     assert!(runs(&seen) && pids(&seen) == first[1..], "{seen:?}");
-    agent.start(&world.launch(2, "b")).await.expect_err("nothing is started beside what runs");
+    agent.start(&fixture.launch(2, "b")).await.expect_err("the old release is still running");
     let seen = agent.stop(fence(2), GRACE).await.unwrap();
     assert_eq!((seen.process, pids(&agent.observe().await.unwrap())), (Process::Stopped, vec![]));
 
     // The agent crashed after the second of three starts. The next agent sees an incomplete start, and completes it.
     for number in [0, 2] {
-        let mut launch = world.launch(2, "b");
+        let mut launch = fixture.launch(2, "b");
         launch
             .environment
             .insert("PORT".into(), address_of(([127, 0, 0, 1], 8080).into(), number).port().to_string());
         launch.environment.insert("DEPLOYINATOR_INSTANCE".into(), number.to_string());
-        world.keeper(number).start(&launch).await.unwrap();
+        fixture.keeper(number).start(&launch).await.unwrap();
     }
-    let agent = world.agent(3);
+    let agent = fixture.agent(3);
     let seen = agent.observe().await.unwrap();
     let two = pids(&seen);
     assert!(!runs(&seen) && two.len() == 2, "{seen:?}");
-    let seen = agent.start(&world.launch(2, "b")).await.unwrap();
+    let seen = agent.start(&fixture.launch(2, "b")).await.unwrap();
     assert!(runs(&seen) && two.iter().all(|pid| pids(&seen).contains(pid)), "{seen:?}");
-    assert_eq!(world.said("b", 3).await, said, "each was started once, at its own port");
+    assert_eq!(fixture.wait_for_starts("b", 3).await, expected, "each was started once, at its own port");
 }
 
 #[tokio::test]
-async fn one_that_dies_is_told_of_and_kept_running_alone() {
-    let world = World::new();
-    let agent = world.agent(2);
-    let seen = agent.start(&world.launch(1, "a")).await.unwrap();
+async fn crashed_instance_is_reported_and_restarted_alone() {
+    let fixture = Fixture::new();
+    let agent = fixture.agent(2);
+    let seen = agent.start(&fixture.launch(1, "a")).await.unwrap();
     let before = pids(&seen);
     let pid = Pid::from_raw(before[1].cast_signed()).unwrap();
     let change = seen.change;
     kill_process(pid, Signal::KILL).unwrap();
     let wait = tokio::time::timeout(TIMEOUT, agent.changed(change));
-    let seen = wait.await.expect("its end is told").unwrap();
+    let seen = wait.await.expect("the exit should be reported").unwrap();
     assert!(matches!(seen.process, Process::Exited { exit: Exit::Signal(9), .. }), "{seen:?}");
     assert_eq!(pids(&seen), before[..1]);
 
@@ -205,18 +205,18 @@ async fn one_that_dies_is_told_of_and_kept_running_alone() {
 }
 
 #[tokio::test]
-async fn fewer_are_watched_and_stopped_before_fewer_are_started() {
-    let world = World::new();
-    let three = pids(&world.agent(3).start(&world.launch(1, "a")).await.unwrap());
-    let agent = world.agent(1);
-    assert_eq!(pids(&agent.observe().await.unwrap()), three, "another number disturbs nothing");
+async fn scale_down_stops_old_instances_first() {
+    let fixture = Fixture::new();
+    let three = pids(&fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap());
+    let agent = fixture.agent(1);
+    assert_eq!(pids(&agent.observe().await.unwrap()), three, "a new count must not affect running instances");
     agent.stop(fence(2), GRACE).await.unwrap();
-    let seen = agent.start(&world.launch(2, "b")).await.unwrap();
+    let seen = agent.start(&fixture.launch(2, "b")).await.unwrap();
     assert!(runs(&seen) && seen.instances.is_empty(), "{seen:?}");
     let is_gone = |pid: &u32| !Path::new(&format!("/proc/{pid}")).exists();
-    assert!(three.iter().all(is_gone), "none of those is left");
-    world.said("b", 1).await;
-    let services = world.processes().into_iter().filter(|pid| {
+    assert!(three.iter().all(is_gone), "the old instances should be gone");
+    fixture.wait_for_starts("b", 1).await;
+    let services = fixture.processes().into_iter().filter(|pid| {
         let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
         arguments.windows(7).any(|window| window == b"serve-b")
     });

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_every_call_of_the_protocol_once() {
+    fn table_lists_every_rpc_once() {
         let files = prost_types::FileDescriptorSet::decode(crate::DESCRIPTORS).unwrap();
         let services = files.file.iter().flat_map(|file| &file.service);
         let service = services.into_iter().find(|service| service.name() == "Deployinator").unwrap();
@@ -287,16 +287,16 @@ mod tests {
     }
 
     #[test]
-    fn the_page_shows_the_table() {
+    fn documented_call_table_is_current() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/api.md");
         let text = fs::read_to_string(&path).unwrap();
-        let (before, rest) = text.split_once("<!-- calls -->\n").expect("where the table begins");
-        let (shown, after) = rest.split_once("<!-- end -->").expect("where it ends");
+        let (before, rest) = text.split_once("<!-- calls -->\n").expect("start marker");
+        let (shown, after) = rest.split_once("<!-- end -->").expect("end marker");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             let page = page();
             fs::write(&path, format!("{before}<!-- calls -->\n{page}<!-- end -->{after}")).unwrap();
             return;
         }
-        assert_eq!(shown, page(), "write it anew with UPDATE_DOCS=1");
+        assert_eq!(shown, page(), "regenerate with UPDATE_DOCS=1");
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_cursor_go_both_ways() {
+    fn cursor_round_trips_through_text() {
         for text in ["42.0", "42.7", "42", "0"] {
             assert_eq!(text.parse::<Cursor>().unwrap().to_string(), text);
         }

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_those_of_the_protocol_without_the_name_of_their_list() {
+    fn enum_names_omit_type_prefix() {
         assert_eq!(v1::HostPhase::Parked.to_string(), "parked");
         assert_eq!(v1::Outcome::FailedInMigration.to_string(), "failed in migration");
         assert_eq!(v1::MigrationAheadWord::NotReached.to_string(), "not reached");

@@ -90,7 +90,7 @@ mod tests {
     use model::fleet::{EXIT_HALTED, Outcome};
 
     #[test]
-    fn codes_are_those_of_the_design() {
+    fn exit_codes_are_stable() {
         let codes: Vec<u8> = Exit::ALL.into_iter().map(Exit::code).collect();
         assert_eq!(codes, [0, 1, 2, 3, 4, 5, 64, 69, 75, 130]);
         for exit in Exit::ALL {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn outcomes_of_the_model_have_the_same_numbers() {
+    fn exit_codes_match_model_outcomes() {
         assert_eq!(Exit::from_code(Outcome::Completed.exit_code()), Some(Exit::Done));
         assert_eq!(Exit::from_code(Outcome::RolledBack.exit_code()), Some(Exit::Failed));
         assert_eq!(Exit::from_code(Outcome::RollbackFailed.exit_code()), Some(Exit::RollbackFailed));

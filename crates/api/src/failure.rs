@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_that_is_gone_says_what_was_tried_and_what_to_do() {
+    fn unreachable_error_has_attempts_and_hint() {
         let failure = Failure::from(ClientError::Unreachable {
             attempted: "push x to web".into(),
             attempts: Vec::new(),

@@ -1,7 +1,7 @@
 //! The gRPC API: messages generated from `/proto`, conversions to and from the model, and the typed client.
 //!
-//! Guarantees: the command line does everything through [`Client`], and a client generated from `/proto` can do the same.
-//! A stream that resumes at another agent neither skips nor repeats items, and reports events that are no longer retained.
+//! Guarantees: the CLI calls agents through [`Client`], and a client generated from `/proto` can make the same calls.
+//! A stream that resumes at another agent neither skips nor repeats items, and reports events that were discarded.
 //!
 //! Responses use the generated types throughout, so a new field needs no change in this crate.
 //!

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_names_no_more_hosts_and_places_than_there_may_be_and_each_makes_sense() {
+    fn log_request_validates_hosts_and_positions() {
         let place = || LogPlace { host: "h1".into(), stream: LogStream::Serve.into(), ..Default::default() };
         let query = |hosts: usize, after: Vec<LogPlace>| {
             let hosts = (0..hosts).map(|n| format!("h{n}")).collect();

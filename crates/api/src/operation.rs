@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_broken_under_the_grant_that_was_shown_or_under_any() {
+    fn break_lock_accepts_specific_or_any_grant() {
         use break_lock_request::Lock as Wire;
         let fence = Fence { incarnation: Incarnation(2), revision: Revision(17) };
         let host = || "h1".parse().unwrap();
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_keeps_who_asks_and_is_refused_by_its_field() {
+    fn operation_keeps_caller_and_validates_fields() {
         let by = Some(v1::Operator { name: "ada".into(), reason: "as told".into(), caller: None });
         let service = "web".to_owned();
         let release = "abc-web-2".to_owned();

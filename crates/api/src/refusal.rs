@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_tell_what_is_not_there_from_what_is_not_allowed() {
+    fn codes_distinguish_not_found_from_not_allowed() {
         let unknown = Refusal::UnknownService { service: "w".parse().unwrap(), declared: vec![] };
         assert_eq!(refused(&unknown).code(), Code::NotFound);
         assert_eq!(refused(&Refusal::ReasonMissing).code(), Code::InvalidArgument);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_next_step_that_is_not_ascii_still_travels() {
+    fn non_ascii_next_step_is_sanitised() {
         let status = rejected("no", Some("look at ü"));
         assert_eq!(next_of(&status).as_deref(), Some("look at ?"));
     }

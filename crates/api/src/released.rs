@@ -66,7 +66,7 @@ fn today() -> FileDescriptorSet {
 }
 
 #[test]
-fn no_field_call_or_word_of_a_release_is_gone_or_changed() {
+fn released_api_stays_compatible() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
     if let Ok(release) = std::env::var("RECORD_DESCRIPTORS") {
         fs::write(folder.join(release).join("descriptors.bin"), today().encode_to_vec()).unwrap();
@@ -82,7 +82,7 @@ fn no_field_call_or_word_of_a_release_is_gone_or_changed() {
 }
 
 #[test]
-fn what_breaks_a_client_is_seen_and_what_is_added_does_not() {
+fn detects_breaking_changes_and_allows_additions() {
     let old = facts(&today());
     let mut new = today();
     let rollout = new.file.iter_mut().find(|file| file.name().ends_with("rollout.proto")).unwrap();

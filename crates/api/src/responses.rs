@@ -343,18 +343,18 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_watch_is_what_the_agent_says_its_exit_code_is() {
+    fn watch_uses_exit_code_from_agent() {
         let ended =
             |exit_code| v1::Ended { outcome: UNKNOWN_VALUE, exit_code, ..v1::Ended::default() }.exit();
         assert_eq!([0, 1, 2, 3, 4].map(ended), [0, 1, 2, 3, 4]);
-        assert_eq!([77, 256].map(ended), [1, 1], "what is not known to be a success is none");
+        assert_eq!([77, 256].map(ended), [1, 1], "unknown codes are failures");
         let silent = |outcome: Outcome| v1::Ended { outcome: outcome.into(), ..v1::Ended::default() }.exit();
         let outcomes = [Outcome::Unspecified, Outcome::Completed, Outcome::RolledBack, Outcome::Halted];
-        assert_eq!(outcomes.map(silent), [1, 0, 1, 3], "a code that is not given is no success");
+        assert_eq!(outcomes.map(silent), [1, 0, 1, 3], "a missing code does not imply success");
     }
 
     #[test]
-    fn a_rollout_is_over_with_the_code_that_the_agent_says_or_that_its_word_has() {
+    fn rollout_exit_code_falls_back_to_state() {
         let ended_with = |outcome, exit_code| {
             let word = RolloutWord::Ended.into();
             let phase = Some(v1::RolloutPhase { word, outcome, exit_code, ..Default::default() });

@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_a_folder_or_oneself_at_aws() {
+    fn credentials_are_a_folder_or_aws() {
         for (text, kept) in [
             ("aws", "aws:prod"),
             ("aws:", "aws:prod"),

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hold_is_found_however_it_is_typed_and_nothing_else_is() {
+    fn hold_lookup_accepts_spelling_variants() {
         let (name, text) = help_for("Host-Silent").expect("a section");
         assert_eq!(name, "host_silent");
         assert!(text.starts_with("Says: h2 is unreachable") && !text.contains("host_stuck"), "{text}");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn every_hold_is_listed_with_its_words() {
+    fn every_hold_is_listed_with_description() {
         let all: Vec<_> = all().collect();
         assert!(all.len() > 15, "{all:?}");
         assert!(all.iter().all(|(_, message)| !message.is_empty()), "{all:?}");

@@ -3,7 +3,8 @@
 //! Guarantees: the exit code reflects the outcome ([`api::Exit`]), and each error states the attempted action, the cause
 //! and the next step.
 //!
-//! Out of scope: private APIs. The CLI uses only the public gRPC API, and can connect to any agent. SSH is in the `provision` crate.
+//! Fleet commands use the public gRPC API, and can connect to any agent. `setup` and host maintenance also use SSH,
+//! through the `provision` crate. Commands such as `init` and `pack` work on local files.
 
 mod args;
 mod commands;

@@ -36,7 +36,7 @@ async fn run_in(folder: &TempDir, arguments: &[&str]) -> Output {
 }
 
 #[tokio::test]
-async fn an_archive_is_named_by_its_digest_and_that_name_is_all_that_is_said() {
+async fn pack_prints_only_digest_based_name() {
     let (folder, _) = release();
     let output = run_in(&folder, &["pack", "./dist"]).await;
     assert_eq!((output.code, &*output.err), (Some(0), ""));
@@ -51,11 +51,11 @@ async fn an_archive_is_named_by_its_digest_and_that_name_is_all_that_is_said() {
     assert!(json["release"].as_str().is_some_and(|release| release.starts_with("dir-")), "{json}");
     let [one, other] = [&name, "web.tar.zst"].map(|name| fs::read(folder.path().join(name)).unwrap());
     assert!(one == other && json["bytes"] == one.len(), "{json}");
-    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "it leaves nothing else");
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "no other files are left");
 }
 
 #[tokio::test]
-async fn what_cannot_be_packed_says_why_and_leaves_nothing() {
+async fn failed_pack_reports_cause_and_leaves_no_file() {
     let (folder, root) = release();
     fs::create_dir(folder.path().join("empty")).unwrap();
     for (arguments, code, words) in [
@@ -92,7 +92,7 @@ async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
     agent.script().fetches = [Err(refusal::rejected("it unpacks to too much", Some("pack it anew")))].into();
     let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
     assert!(output.code == Some(5) && output.err.contains("it unpacks to too much"), "{}", output.err);
-    assert_eq!(agent.script().pushed.len(), 1, "what cannot be fetched is not pushed");
+    assert_eq!(agent.script().pushed.len(), 1, "a failed download must not be pushed");
 }
 
 #[tokio::test]

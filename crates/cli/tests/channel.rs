@@ -28,7 +28,7 @@ async fn completing(states: Vec<ServiceStatus>) -> FakeAgent {
 }
 
 #[tokio::test]
-async fn a_plain_watch_ends_with_a_refusal_that_the_leader_retries() {
+async fn plain_watch_ends_with_a_refusal_that_the_leader_retries() {
     let service = || "web".parse().unwrap();
     let release = || "dir-1111".parse().unwrap();
     for refusal in [
@@ -62,7 +62,7 @@ async fn a_rollout_that_was_watched_to_its_end_keeps_its_result() {
 }
 
 #[tokio::test]
-async fn a_refusal_does_not_count_once_the_release_was_pushed_by_hand() {
+async fn refusal_does_not_count_once_the_release_was_pushed_by_hand() {
     let refused = idle(Some("no reason"), false);
     let completed = ServiceStatus { completed: Some(fleet::release("dir-2222")), ..refused.clone() };
     let queued = ServiceStatus { next: Some(fleet::rollout()), ..refused.clone() };
@@ -73,7 +73,7 @@ async fn a_refusal_does_not_count_once_the_release_was_pushed_by_hand() {
 }
 
 #[tokio::test]
-async fn a_deployed_release_is_no_success_while_a_host_runs_a_quarantined_one() {
+async fn watch_fails_while_host_runs_quarantined_release() {
     // h3 is excluded and h4 is drained.
     for (host, code) in [(0, 2), (2, 0), (3, 0)] {
         let mut web = idle(None, false);

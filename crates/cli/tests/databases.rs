@@ -46,10 +46,10 @@ fn edited(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
     status
 }
 
-async fn check(agent: &FakeAgent, typed: &str, code: i32, words: &str) {
-    let output = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
+async fn check(agent: &FakeAgent, input: &str, code: i32, words: &str) {
+    let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
     let text = output.out + &output.err;
-    assert!(output.code == Some(code) && text.contains(words), "{typed}: {:?}: {text}", output.code);
+    assert!(output.code == Some(code) && text.contains(words), "{input}: {:?}: {text}", output.code);
 }
 
 /// An agent whose services went from dir-0000 to dir-1111.
@@ -73,12 +73,12 @@ async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
     let dir = temporary.path().display();
     let write = |name, text| fs::write(temporary.path().join(name), text).unwrap();
     let push = format!("push {dir} --no-upload --service web");
-    for typed in [
+    for input in [
         &format!("{push} --downtime"),
         &format!("{push} --service worker"),
         "rollback --service web --service worker",
     ] {
-        check(&agent, typed, 5, "needs fleet level 3").await;
+        check(&agent, input, 5, "needs fleet level 3").await;
     }
     for key in ["downtime = true", "contract_after = 'manual'", "schema_of = 'api'"] {
         write("policy", key);
@@ -93,7 +93,7 @@ async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
 }
 
 #[tokio::test]
-async fn status_says_how_long_the_way_back_stays_open() {
+async fn status_shows_remaining_rollback_window() {
     let output = run(&[&agent_with_statuses(vec![status()]).await], &["status"]).await;
     assert_contains(
         &output,
@@ -115,7 +115,7 @@ async fn status_names_the_backup_that_was_restored() {
 }
 
 #[tokio::test]
-async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
+async fn wait_for_a_contract_succeeds_only_if_the_contract_does() {
     let ended = |word| edited(|it| it.contract.as_mut().unwrap().state = state(word));
     for (after, code, words) in [
         (edited(|it| (it.contract, it.contracted) = (None, 7)), 0, "contracted"),
@@ -128,7 +128,7 @@ async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
 }
 
 #[tokio::test]
-async fn the_floor_refuses_a_rollback_and_is_set_only_after_a_confirmation() {
+async fn floor_blocks_rollback_and_needs_confirmation() {
     let agent = with_history(status()).await;
     let set = "schema set 0 --service web --reason WHY";
     // The backup suits only the generation just below the floor.
@@ -143,7 +143,7 @@ async fn the_floor_refuses_a_rollback_and_is_set_only_after_a_confirmation() {
 
 #[tokio::test]
 async fn services_roll_back_together_only_if_one_request_does_it() {
-    let typed = "rollback --service web --service worker";
+    let input = "rollback --service web --service worker";
     let mut status = edited(|it| it.floor = 0);
     status.services[0].migrations = vec![v1::Migration {
         release: "dir-0000".into(),
@@ -152,18 +152,18 @@ async fn services_roll_back_together_only_if_one_request_does_it() {
     }];
     status.services.push(v1::ServiceStatus { service: "worker".into(), ..status.services[0].clone() });
     let agent = with_history(status.clone()).await;
-    check(&agent, typed, 0, "of web, worker").await;
+    check(&agent, input, 0, "of web, worker").await;
     let push = agent.script().pushed.remove(0);
     assert_eq!((&*push.source, push.also, push.downtime), ("dir-0000", vec!["worker".into()], false));
     check(&agent, "rollback --service web --service web", 64, "named twice").await;
 
     status.services[0].database = None;
-    check(&with_history(status.clone()).await, typed, 5, "not known to share a database").await;
+    check(&with_history(status.clone()).await, input, 5, "not known to share a database").await;
     status.services[0].active = Some(fleet::rollout());
-    check(&with_history(status.clone()).await, typed, 5, "--to RELEASE").await;
+    check(&with_history(status.clone()).await, input, 5, "--to RELEASE").await;
     status.services[1].migrations.clear();
     status.services[1].policy = Some(v1::Policy { downtime: true, ..Default::default() });
-    check(&with_history(status).await, typed, 5, "may need downtime").await;
+    check(&with_history(status).await, input, 5, "may need downtime").await;
 }
 
 #[tokio::test]

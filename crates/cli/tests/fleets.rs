@@ -20,7 +20,7 @@ async fn add_fleet(home: &Path, name: &str, agent: &FakeAgent) {
 }
 
 #[tokio::test]
-async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
+async fn fleet_is_selected_by_name_or_default() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let prod = agent().await;
@@ -34,7 +34,7 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let unnamed = run_in(home, &["status"]).await.out;
     assert!(unnamed.contains("`deployinator "), "{unnamed}");
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
-    assert_eq!(answers.out, suggested, "what is suggested goes to the fleet that was named");
+    assert_eq!(answers.out, suggested, "hints should name the selected fleet");
     let list = run_in(home, &["fleets", "list", "--output", "json"]).await;
     let expected = format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
     assert_eq!(list.out.trim(), expected);
@@ -51,11 +51,11 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let gone = run_in(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(gone.code, Some(64));
     assert!(gone.err.contains("unknown fleet \"prod\"; known fleets: none"), "{}", gone.err);
-    assert!(!home.join(".config/deployinator/fleet").exists(), "it is in use no longer");
+    assert!(!home.join(".config/deployinator/fleet").exists(), "the fleet is no longer the default");
 }
 
 #[tokio::test]
-async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
+async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let prod = agent().await;
@@ -74,10 +74,10 @@ async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
     let broken = run_in(home, &["status"]).await;
     assert_eq!(broken.code, Some(64));
     assert!(broken.err.contains("`deployinator fleets add prod --agent ADDRESS`"), "{}", broken.err);
-    assert_eq!(run_in(home, &["explain"]).await.code, Some(0), "nobody is asked for that");
+    assert_eq!(run_in(home, &["explain"]).await.code, Some(0), "no agent should be contacted");
     assert_contains(&run_in(home, &["fleets", "list"]).await, &["prod", "default"]);
     add_fleet(home, "prod", &prod).await;
-    assert_eq!(run_in(home, &["status"]).await.code, Some(0), "it is in use still");
+    assert_eq!(run_in(home, &["status"]).await.code, Some(0), "the fleet is still the default");
 
     let homeless = ended(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
     assert_eq!(homeless.code, Some(64), "{}", homeless.err);

@@ -83,9 +83,9 @@ async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
     .await
 }
 
-async fn exits(agent: &FakeAgent, typed: &str, code: i32) -> Output {
-    let output = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
-    assert_eq!(output.code, Some(code), "{typed}: {}{}", output.out, output.err);
+async fn exits(agent: &FakeAgent, input: &str, code: i32) -> Output {
+    let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
+    assert_eq!(output.code, Some(code), "{input}: {}{}", output.out, output.err);
     output
 }
 
@@ -108,10 +108,10 @@ async fn a_watch_ends_early_only_after_the_alarms_have_judged() {
 
 #[tokio::test]
 async fn a_log_gets_the_command_to_pass_on_once() {
-    for (typed, code, times) in
+    for (input, code, times) in
         [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
     {
-        let output = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, typed, code).await;
+        let output = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
         assert_eq!(output.out.matches("deployinator approve r42").count(), times, "{}", output.out);
     }
 }
@@ -138,7 +138,7 @@ async fn a_shown_policy_can_be_set_again() {
 async fn older_agents_get_no_request_that_they_would_misread() {
     let agent = agent(StatusResponse { fleet_level: 2, ..status(&[]) }, Outcome::Completed).await;
     let refuses =
-        async |typed: &str| assert!(exits(&agent, typed, 5).await.err.contains("fleet level 3"), "{typed}");
+        async |input: &str| assert!(exits(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
     let file = tempfile::NamedTempFile::new().unwrap();
     for policy in
         ["wave = '5%'", "max_unavailable = '5%'", "order = 'zone'", "[[gate]]\nname = 'a'\napprovals = 1"]
@@ -147,7 +147,7 @@ async fn older_agents_get_no_request_that_they_would_misread() {
         refuses(&format!("policy set {}", file.path().display())).await;
         refuses(&format!("push . --policy {}", file.path().display())).await;
     }
-    for typed in [
+    for input in [
         "approve r42",
         "gate open review --yes",
         "freeze",
@@ -155,7 +155,7 @@ async fn older_agents_get_no_request_that_they_would_misread() {
         "quarantine add dir-0bad",
         "rollback --quarantine",
     ] {
-        refuses(&format!("{typed} --reason x")).await;
+        refuses(&format!("{input} --reason x")).await;
     }
     assert!(operations(&agent).is_empty());
 }
@@ -173,7 +173,7 @@ async fn an_override_never_guesses_its_rollout() {
 }
 
 #[tokio::test]
-async fn a_rollback_after_a_failed_push_does_not_quarantine_the_good_release() {
+async fn rollback_after_failure_spares_good_release() {
     let mut status = status(&[]);
     status.services[0].active = None;
     let agent = agent(status, Outcome::Completed).await;
@@ -186,7 +186,7 @@ async fn a_rollback_after_a_failed_push_does_not_quarantine_the_good_release() {
 }
 
 #[tokio::test]
-async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
+async fn rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
     let agent = agent(status(&[]), Outcome::Completed).await;
     let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
     agent.script().refusal = Some(api::refusal::refused_for_service(&"web".parse().unwrap(), &refusal));
@@ -195,7 +195,7 @@ async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
 }
 
 #[tokio::test]
-async fn a_lift_names_another_service_that_has_quarantined_the_release() {
+async fn lift_names_another_service_that_has_quarantined_the_release() {
     let mut now = status(&[]);
     let worker = api::v1::ServiceStatus { service: "worker".into(), ..now.services[0].clone() };
     now.services.push(worker);

@@ -13,7 +13,7 @@ use crate::support::{
 };
 
 #[tokio::test]
-async fn the_list_of_hosts_has_where_they_are_what_they_are_and_what_they_run() {
+async fn host_list_shows_location_role_and_releases() {
     let output = run(&[&agent().await], &["hosts", "list"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     let line =
@@ -31,7 +31,7 @@ async fn the_list_of_hosts_has_where_they_are_what_they_are_and_what_they_run() 
 }
 
 #[tokio::test]
-async fn a_drain_is_about_every_service_that_the_host_declares_and_waits_until_it_is_parked() {
+async fn drain_covers_all_services_and_waits_until_parked() {
     let mut waits = fleet::status();
     let mut api = waits.services[0].clone();
     api.service = "api".into();
@@ -54,7 +54,7 @@ async fn a_drain_is_about_every_service_that_the_host_declares_and_waits_until_i
 }
 
 #[tokio::test]
-async fn a_wait_for_a_host_ends_at_its_time_out_and_when_somebody_wants_the_opposite() {
+async fn host_wait_ends_on_timeout_or_opposite_request() {
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
     let arguments = ["hosts", "drain", "h4", "--wait", "--timeout", "300ms"];
@@ -71,7 +71,7 @@ async fn a_wait_for_a_host_ends_at_its_time_out_and_when_somebody_wants_the_oppo
 }
 
 #[tokio::test]
-async fn a_time_out_of_a_wait_for_a_host_without_a_majority_ends_with_69_and_names_who_is_missing() {
+async fn host_wait_without_quorum_exits_69() {
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
     let away = fleet::stale(waits.clone(), fleet::without_h2("no answer from h2"));
@@ -88,7 +88,7 @@ async fn a_time_out_of_a_wait_for_a_host_without_a_majority_ends_with_69_and_nam
 }
 
 #[tokio::test]
-async fn a_host_that_is_not_there_is_refused_before_anything_is_asked() {
+async fn unknown_host_is_rejected_before_any_change() {
     let agent = agent().await;
     let output = run(&[&agent], &["hosts", "drain", "h9"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
@@ -97,7 +97,7 @@ async fn a_host_that_is_not_there_is_refused_before_anything_is_asked() {
 }
 
 #[tokio::test]
-async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
+async fn timeout_during_pending_request_exits_69() {
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
     // The agent responds to the initial status request, and hangs on all later ones.
@@ -109,7 +109,7 @@ async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_wait_for_a_return_to_service_prints_no_reason_from_before_the_request() {
+async fn return_to_service_prints_no_stale_reason() {
     let with_h4 = |edit: fn(&mut HostStatus)| {
         let mut status = fleet::status();
         status.services[0].hosts.drain(..3);
@@ -123,8 +123,8 @@ async fn a_wait_for_a_return_to_service_prints_no_reason_from_before_the_request
     let failing = with_h4(|h4| (h4.change, h4.trouble) = (None, "the probe fails".into()));
     let serving = with_h4(|h4| (h4.change, h4.availability) = (None, Availability::In.into()));
     let statuses = vec![parked.clone(), parked, idle, failing, serving];
-    for typed in [&["hosts", "admit", "h4", "--wait"][..], &["start", "web", "--wait"]] {
-        let output = run(&[&agent_with_statuses(statuses.clone()).await], typed).await;
+    for input in [&["hosts", "admit", "h4", "--wait"][..], &["start", "web", "--wait"]] {
+        let output = run(&[&agent_with_statuses(statuses.clone()).await], input).await;
         assert_contains(&output, &["to receive the request", "the probe fails", "is in service"]);
         assert!(!output.out.contains("maintenance"), "{}", output.out);
     }

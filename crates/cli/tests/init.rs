@@ -12,14 +12,9 @@ fn init(args: &[&str]) -> (Output, Option<toml::Table>) {
     fs::create_dir(&root).unwrap();
     fs::write(root.join("Procfile"), "worker: jobs\nweb: serve").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_deployinator"));
-    let output = command
-        .arg("init")
-        .args(args)
-        .env_clear()
-        .env("HOME", dir.path())
-        .current_dir(&root)
-        .output()
-        .unwrap();
+    command.arg("init").args(args).current_dir(&root);
+    command.env_clear().env("HOME", dir.path());
+    let output = command.output().unwrap();
     (output, fs::read_to_string(root.join(manifest::FILE)).ok().map(|text| text.parse().unwrap()))
 }
 

@@ -32,7 +32,7 @@ fn check(file: &str, wanted: &str) {
     let differs = found.lines().zip(wanted.lines()).find(|(found, wanted)| found != wanted);
     assert!(
         found == wanted,
-        "{file} is not what the command line prints: {differs:#?}\nJSON_PAGE=write cargo test -p cli json writes it anew"
+        "{file} is not what the command line prints: {differs:#?}\nJSON_PAGE=write cargo test -p cli json regenerates it"
     );
 }
 
@@ -225,7 +225,7 @@ fn abridge(value: Value) -> Value {
 
 /// Pretty-prints a single object, or prints several objects one per line.
 fn format_example(out: &str) -> String {
-    let read = |line| abridge(serde_json::from_str(line).expect("an object a line"));
+    let read = |line| abridge(serde_json::from_str(line).expect("one JSON object per line"));
     let values: Vec<Value> = out.lines().map(read).collect();
     match &values[..] {
         [one] => serde_json::to_string_pretty(one).unwrap(),
@@ -243,7 +243,7 @@ fn replace_example(page: &str, heading: &str, example: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_page_shows_what_every_verb_prints() {
+async fn documented_json_output_is_current() {
     let dir = tempfile::tempdir().unwrap();
     let policy = dir.path().join("policy.toml");
     fs::write(&policy, "max_unavailable = 2\n").unwrap();
@@ -254,13 +254,13 @@ async fn the_page_shows_what_every_verb_prints() {
     let known: Vec<&str> = examples().iter().map(|example| example.heading).collect();
     let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
     let unknown: Vec<&str> = headings.filter(|heading| !known.contains(heading)).collect();
-    assert!(unknown.is_empty(), "docs/json.md has examples that nobody prints: {unknown:?}");
+    assert!(unknown.is_empty(), "docs/json.md has unknown examples: {unknown:?}");
     for Example { heading, arguments, code, script } in examples() {
         let agent = FakeAgent::start(script).await;
-        let typed: Vec<String> =
+        let input: Vec<String> =
             arguments.split(' ').map(|word| substitute(&word.replace('_', " "))).collect();
-        let typed: Vec<&str> = typed.iter().map(String::as_str).chain(["--output", "json"]).collect();
-        let output = finished(start(&[&agent], &typed)).await;
+        let input: Vec<&str> = input.iter().map(String::as_str).chain(["--output", "json"]).collect();
+        let output = finished(start(&[&agent], &input)).await;
         assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
         // Make the output independent of the working directory.
         let here = fs::canonicalize(".").unwrap().display().to_string();

@@ -139,7 +139,7 @@ async fn several_services_are_merged_by_time_only_on_request() {
 }
 
 #[tokio::test]
-async fn a_quiet_service_does_not_hold_back_the_new_lines_of_another() {
+async fn quiet_service_does_not_delay_other_logs() {
     let mut script = two_services();
     script
         .logs

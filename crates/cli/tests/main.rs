@@ -1,7 +1,6 @@
 //! Runs the CLI binary against scripted agents. All tests share one test binary, to save link time.
 
 mod archives;
-mod back;
 mod channel;
 mod databases;
 mod fleets;
@@ -9,6 +8,7 @@ mod follow;
 mod gates;
 mod hosts;
 mod init;
+mod input;
 mod jobs;
 mod json;
 mod logs;
@@ -16,8 +16,8 @@ mod new_keys;
 mod operating;
 mod policy;
 mod readers;
+mod rollback;
 mod screens;
 mod support;
 mod system;
-mod typed;
 mod waiting;

@@ -8,7 +8,7 @@ use api::{
 use crate::support::{fleet, run};
 
 #[tokio::test]
-async fn refusal_names_the_key_and_the_way_out() {
+async fn refusal_names_key_and_fix() {
     let root = tempfile::tempdir().unwrap();
     let manifest = "version = 1\nname = 'shop'\n[service.web]\ncommand = ['true']";
     std::fs::write(root.path().join("deployinator.toml"), manifest).unwrap();

@@ -19,7 +19,7 @@ fn by(reason: &str) -> Option<v1::Operator> {
 }
 
 #[tokio::test]
-async fn a_pause_says_what_stays_as_it_is_and_how_to_go_on() {
+async fn pause_prints_effect_and_resume_hint() {
     let agent = agent().await;
     let output = run(&[&agent], &["pause", "--service", "web", "--by", "ann", "--reason", "lunch"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
@@ -38,7 +38,7 @@ async fn a_pause_says_what_stays_as_it_is_and_how_to_go_on() {
 }
 
 #[tokio::test]
-async fn whoever_does_not_say_a_name_is_recorded_as_a_number() {
+async fn unnamed_caller_is_recorded_by_uid() {
     let agent = agent().await;
     run(&[&agent], &["resume", "--service", "web"]).await;
     let asked = operations(&agent);
@@ -47,7 +47,7 @@ async fn whoever_does_not_say_a_name_is_recorded_as_a_number() {
 }
 
 #[tokio::test]
-async fn an_abort_names_the_roll_back_and_offers_to_watch_it() {
+async fn abort_prints_rollback_and_watch_hint() {
     let mut after = fleet::status();
     let back = after.services[0].active.as_mut().unwrap();
     (back.id, back.kind, back.rollback_of) = (50, RolloutKind::RollbackOf.into(), Some(42));
@@ -63,7 +63,7 @@ async fn an_abort_names_the_roll_back_and_offers_to_watch_it() {
 }
 
 #[tokio::test]
-async fn an_abort_that_leaves_the_hosts_says_that_the_fleet_is_mixed() {
+async fn abort_without_rollback_warns_of_mixed_fleet() {
     let mut after = fleet::status();
     (after.services[0].active, after.services[0].mixed) = (None, true);
     let agent = agent_with_statuses(vec![fleet::status(), after]).await;
@@ -74,7 +74,7 @@ async fn an_abort_that_leaves_the_hosts_says_that_the_fleet_is_mixed() {
 }
 
 #[tokio::test]
-async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confirmation() {
+async fn overrides_require_reason_and_confirmation() {
     let cases: [&[&str]; 6] = [
         &["locks", "break", "h2", "--service", "web"],
         &["hosts", "exclude", "h2"],
@@ -95,7 +95,7 @@ async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confir
         for words in ["make sure that", "--yes", "next: "] {
             assert!(output.err.contains(words), "{arguments:?}: no {words:?} in {}", output.err);
         }
-        assert!(agent.script().operated.is_empty(), "{arguments:?} was asked all the same");
+        assert!(agent.script().operated.is_empty(), "{arguments:?} still sent a request");
         let output = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
         assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.err);
         assert_eq!(agent.script().operated.len(), 1, "{arguments:?}");
@@ -104,7 +104,7 @@ async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confir
 }
 
 #[tokio::test]
-async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stake() {
+async fn breaking_slot_shows_holder_and_risk() {
     let agent = agent().await;
     let arguments = ["locks", "break", "h2", "--service", "web", "--by", "ann", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
@@ -134,7 +134,7 @@ async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stak
 }
 
 #[tokio::test]
-async fn a_lock_that_nobody_holds_or_can_be_shown_is_not_broken() {
+async fn free_or_unknown_lock_is_not_broken() {
     let agent = agent().await;
     let arguments = ["locks", "break", "h1", "--service", "web", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
@@ -144,11 +144,11 @@ async fn a_lock_that_nobody_holds_or_can_be_shown_is_not_broken() {
     agent.script().status = None;
     let output = run(&[&agent], &arguments).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
-    assert!(agent.script().operated.is_empty(), "it was broken unseen");
+    assert!(agent.script().operated.is_empty(), "the lock was broken without being shown");
 }
 
 #[tokio::test]
-async fn the_list_of_locks_has_holder_fence_release_and_what_would_free_them() {
+async fn lock_list_shows_holder_fence_release_and_hint() {
     let output = run(&[&agent().await], &["locks", "list"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(
@@ -176,7 +176,7 @@ async fn the_list_of_locks_has_holder_fence_release_and_what_would_free_them() {
 }
 
 #[tokio::test]
-async fn migrations_and_quarantines_are_listed_with_how_to_go_on() {
+async fn migration_and_quarantine_lists_have_hints() {
     let output = run(&[&agent().await], &["migration", "show"]).await;
     assert_contains(
         &output,
@@ -199,7 +199,7 @@ async fn migrations_and_quarantines_are_listed_with_how_to_go_on() {
 }
 
 #[tokio::test]
-async fn a_policy_that_is_shown_can_be_set() {
+async fn shown_policy_round_trips() {
     let agent = agent().await;
     let output = run(&[&agent], &["policy", "show", "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
@@ -224,7 +224,7 @@ async fn a_policy_that_is_shown_can_be_set() {
 }
 
 #[tokio::test]
-async fn the_cluster_is_shown_with_who_must_answer() {
+async fn cluster_status_shows_quorum() {
     let output = run(&[&agent().await], &["cluster", "show"]).await;
     assert_contains(
         &output,
@@ -233,7 +233,7 @@ async fn the_cluster_is_shown_with_who_must_answer() {
 }
 
 #[tokio::test]
-async fn what_is_old_is_marked_and_ends_with_69() {
+async fn stale_data_is_marked_and_exits_69() {
     let why = fleet::without_h2("no leader answers; no answer from h2");
     let (stale, stale_reason, missing) = Stale::fields(Some(why.clone()));
     let reason = stale_reason.clone();
@@ -264,7 +264,7 @@ async fn what_is_old_is_marked_and_ends_with_69() {
 }
 
 #[tokio::test]
-async fn a_refusal_ends_with_five_and_a_lost_answer_with_69_and_where_to_look() {
+async fn refusal_exits_5_and_lost_response_exits_69() {
     let service = "web".parse().unwrap();
     let script = Script {
         status: Some(Ok(fleet::status())),
@@ -284,7 +284,7 @@ async fn a_refusal_ends_with_five_and_a_lost_answer_with_69_and_where_to_look() 
 }
 
 #[tokio::test]
-async fn the_status_says_each_hold_once_and_first_what_needs_a_person() {
+async fn status_lists_holds_once_and_actionable_first() {
     let mut status = fleet::status();
     let service = &mut status.services[0];
     let hold = |host: &str| v1::Hold {
@@ -305,7 +305,7 @@ async fn the_status_says_each_hold_once_and_first_what_needs_a_person() {
 }
 
 #[tokio::test]
-async fn completions_and_pages_are_made_for_every_verb() {
+async fn every_command_has_completions_and_man_page() {
     let dead_address = "127.0.0.1:1".to_owned();
     for shell in ["bash", "zsh", "fish"] {
         let output =

@@ -23,7 +23,7 @@ async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
 }
 
 /// Runs the CLI on a terminal. `None` if `script` is not installed.
-async fn on_terminal(agent: &FakeAgent, arguments: &str, typed: &str) -> Option<Output> {
+async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<Output> {
     let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_deployinator"));
     let mut script = Command::new("script");
     script
@@ -38,7 +38,7 @@ async fn on_terminal(agent: &FakeAgent, arguments: &str, typed: &str) -> Option<
         spawned => spawned.unwrap(),
     };
     let mut keyboard = child.stdin.take().unwrap();
-    keyboard.write_all(typed.as_bytes()).await.unwrap();
+    keyboard.write_all(input.as_bytes()).await.unwrap();
     Some(ended(child).await)
 }
 
@@ -77,7 +77,7 @@ async fn a_push_asks_before_an_empty_policy_removes_gates() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-async fn an_empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
+async fn empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
     let (agent, file) = gated_agent_and_file("").await;
     let arguments = format!("policy set - < {}", file.path().display());
     let Some(output) = on_terminal(&agent, &arguments, "no\n").await else { return };
@@ -87,14 +87,14 @@ async fn an_empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
-    for (text, option, typed, code) in
+    for (text, option, input, code) in
         [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]
     {
         let (agent, file) = gated_agent_and_file(text).await;
         let arguments = format!("policy set {} {option}", file.path().display());
-        let Some(output) = on_terminal(&agent, &arguments, typed).await else { return };
+        let Some(output) = on_terminal(&agent, &arguments, input).await else { return };
         assert_eq!(output.code, Some(code), "{}", output.out);
-        assert_eq!(output.out.contains("type yes"), !typed.is_empty(), "{}", output.out);
+        assert_eq!(output.out.contains("type yes"), !input.is_empty(), "{}", output.out);
         assert_eq!(operations(&agent).len(), usize::from(code == 0));
     }
 }

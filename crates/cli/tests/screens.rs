@@ -23,10 +23,10 @@ const CLUSTER: (&str, &str) = ("c1-88dd8c7e-786f-4d77-a20c-e09a4f66a8b4", "c1-88
 
 /// Standard output and error of a command on a terminal of 80 columns, which util-linux's `script` provides.
 async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
-    let typed = format!("stty cols 80 rows 50 && \"$PROGRAM\" {}", arguments.join(" "));
+    let input = format!("stty cols 80 rows 50 && \"$PROGRAM\" {}", arguments.join(" "));
     let mut script = Command::new("script");
     script
-        .args(["-q", "-c", &typed, "/dev/null"])
+        .args(["-q", "-c", &input, "/dev/null"])
         .env_clear()
         .envs(env::vars().filter(|(name, _)| name == "PATH"));
     script.env("PROGRAM", env!("CARGO_BIN_EXE_deployinator")).env("NO_COLOR", "1");
@@ -126,8 +126,8 @@ async fn a_printed_id_is_accepted() {
         let agent =
             FakeAgent::start(Script { status: Some(Ok(troubled(whole))), history, ..Script::default() })
                 .await;
-        for typed in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
-            let output = run(&[&agent], &[typed, &["--reason", "fixed", "--yes"]].concat()).await;
+        for input in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
+            let output = run(&[&agent], &[input, &["--reason", "fixed", "--yes"]].concat()).await;
             assert_eq!(output.code, Some(0), "{}", output.err);
             assert!(
                 !output.out.contains(whole) && !output.err.contains(whole),
@@ -150,7 +150,7 @@ async fn a_printed_id_is_accepted() {
 }
 
 #[tokio::test]
-async fn logs_accept_the_short_id_of_a_release_that_has_left_the_history() {
+async fn logs_accept_short_id_of_pruned_release() {
     let agent = FakeAgent::start(Script { logs: [vec![]].into(), ..Script::default() }).await;
     run(&[&agent], &["logs", "web", "--release", NIX.1]).await;
     let sent = agent.script().read[0].release.clone().unwrap();
@@ -182,7 +182,7 @@ async fn a_degraded_service_without_a_hold_says_what_to_type() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-async fn a_followed_status_that_is_taller_than_the_screen_keeps_what_needs_a_person() {
+async fn truncated_follow_screen_keeps_actionable_holds() {
     let mut tall = troubled(DIR.0);
     let quiet = |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
     tall.services.splice(0..0, (0..60).map(quiet));

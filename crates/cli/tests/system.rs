@@ -101,7 +101,7 @@ async fn a_damaged_or_lost_host_fails_the_check() {
 }
 
 #[tokio::test]
-async fn a_wait_outlasts_a_system_that_locks_the_caller_out_and_shows_its_failure() {
+async fn wait_survives_lockout_and_shows_failure() {
     let agent = agent(vec![StreamStep::Fail(None)]).await;
     agent.script().status = Some(Ok(status()));
     agent.script().no_watch = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
@@ -138,14 +138,14 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
 #[tokio::test]
 async fn the_system_and_services_are_not_mixed_up() {
     let agent = agent_with_statuses(vec![status()]).await;
-    for typed in [
+    for input in [
         "system abort web",
         "system push . --service web",
         "restart --witness",
         "system push . --witness --dry-run",
     ] {
-        let output = run(&[&agent], &typed.split(' ').collect::<Vec<_>>()).await;
-        assert_eq!(output.code, Some(64), "{typed}: {}", output.err);
+        let output = run(&[&agent], &input.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(output.code, Some(64), "{input}: {}", output.err);
     }
     let help = run(&[], &["system", "push", "--help"]).await.out;
     assert!(help.contains("--witness") && help.contains("bin/apply") && !help.contains("SERVICE"), "{help}");

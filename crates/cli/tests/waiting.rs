@@ -19,7 +19,7 @@ use crate::support::{agent, command, end, ended, event, failure, fleet, play_end
 const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 
 #[tokio::test]
-async fn a_waited_push_that_completes_ends_with_zero() {
+async fn completed_push_exits_0() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().to_str().unwrap();
     let agent = agent(vec![wave(8), play_end(Outcome::Completed)]).await;
@@ -39,7 +39,7 @@ async fn a_waited_push_that_completes_ends_with_zero() {
 }
 
 #[tokio::test]
-async fn what_only_newer_agents_say_ends_no_watch() {
+async fn unknown_messages_do_not_end_watch() {
     let agent = agent(vec![wave(8), StreamStep::Newer, wave(9), play_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
@@ -54,7 +54,7 @@ async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
 }
 
 #[tokio::test]
-async fn colours_are_those_that_were_asked_for() {
+async fn colour_setting_is_respected() {
     let play = || vec![wave(8), play_end(Outcome::Completed)];
     let always = agent(play()).await;
     let never = agent(play()).await;
@@ -65,7 +65,7 @@ async fn colours_are_those_that_were_asked_for() {
 }
 
 #[tokio::test]
-async fn a_roll_back_is_followed_and_the_last_lines_of_the_failure_are_shown() {
+async fn watch_follows_rollback_and_shows_failure_output() {
     let mut last = end(Outcome::RolledBack);
     (last.rollback, last.rollback_outcome) = (Some(9), Some(Outcome::Completed.into()));
     let failed = EventKind::HostFailed { release: None, failure: failure() };
@@ -79,7 +79,7 @@ async fn a_roll_back_is_followed_and_the_last_lines_of_the_failure_are_shown() {
 }
 
 #[tokio::test]
-async fn every_end_has_its_own_exit_code() {
+async fn each_outcome_has_its_own_exit_code() {
     let cases = [
         (Outcome::FailedInMigration, 1),
         (Outcome::Failed, 1),
@@ -97,7 +97,7 @@ async fn every_end_has_its_own_exit_code() {
 }
 
 #[tokio::test]
-async fn a_halt_says_what_an_operator_can_do_and_a_superseded_rollout_by_whom() {
+async fn halted_and_superseded_rollouts_are_explained() {
     let mut halted = end(Outcome::Halted);
     (halted.reason, halted.next) = ("failed on h1".into(), "`resume` or `abort`".into());
     let halted = agent(vec![StreamStep::Send(Item::Ended(halted))]).await;
@@ -111,7 +111,7 @@ async fn a_halt_says_what_an_operator_can_do_and_a_superseded_rollout_by_whom() 
 }
 
 #[tokio::test]
-async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
+async fn timeout_reports_that_rollout_continues() {
     let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &[&WATCH[..], &["--timeout", "300ms"]].concat()).await;
     assert_eq!(output.code, Some(75), "{}{}", output.out, output.err);
@@ -119,7 +119,7 @@ async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
 }
 
 #[tokio::test]
-async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
+async fn ctrl_c_reports_that_rollout_continues() {
     let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let mut child = start(&[&agent], &WATCH);
     let mut out = BufReader::new(child.stdout.take().unwrap());
@@ -134,7 +134,7 @@ async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
 }
 
 #[tokio::test]
-async fn a_lost_agent_is_replaced_and_no_event_is_missed_or_repeated() {
+async fn failover_neither_drops_nor_repeats_events() {
     let first = agent(vec![wave(8), wave(9), StreamStep::Fail(None)]).await;
     let second = agent(vec![wave(9), wave(10), play_end(Outcome::Completed)]).await;
     let output = run(&[&first, &second], &WATCH).await;
@@ -144,7 +144,7 @@ async fn a_lost_agent_is_replaced_and_no_event_is_missed_or_repeated() {
 }
 
 #[tokio::test]
-async fn a_gap_is_said() {
+async fn event_gap_is_reported() {
     let gap = Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
     let play = vec![StreamStep::Send(Item::Gap(gap)), wave(20), play_end(Outcome::Completed)];
     let output = run(&[&agent(play).await], &WATCH).await;
@@ -153,7 +153,7 @@ async fn a_gap_is_said() {
 }
 
 #[tokio::test]
-async fn json_is_one_object_a_line_and_the_last_one_sums_up() {
+async fn json_prints_one_object_per_line_and_summary() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait", "--output", "json"];
     let output = run(&[&agent(vec![wave(8), play_end(Outcome::Halted)]).await], &push).await;
@@ -166,7 +166,7 @@ async fn json_is_one_object_a_line_and_the_last_one_sums_up() {
 }
 
 #[tokio::test]
-async fn no_agent_at_all_is_said_within_five_seconds() {
+async fn unreachable_fleet_fails_within_five_seconds() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dead_address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -180,7 +180,7 @@ async fn no_agent_at_all_is_said_within_five_seconds() {
 }
 
 #[tokio::test]
-async fn no_quorum_names_who_is_missing() {
+async fn no_quorum_lists_missing_voters() {
     let stale = fleet::without_h2("h2 and h3 do not answer");
     let script = Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() };
     let dir = tempfile::tempdir().unwrap();
@@ -191,7 +191,7 @@ async fn no_quorum_names_who_is_missing() {
 }
 
 #[tokio::test]
-async fn what_is_refused_ends_with_five_and_the_next_step() {
+async fn refusal_exits_5_with_next_step() {
     let no = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
     let script = Script { push: Some(Err(refusal::refused(&no))), ..Script::default() };
     let agent = FakeAgent::start(script).await;
@@ -205,11 +205,11 @@ async fn what_is_refused_ends_with_five_and_the_next_step() {
     let output = run(&[&agent], &["push", missing.to_str().unwrap(), "--service", "web"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("missing"), "{}", output.err);
-    assert_eq!(agent.script().pushed.len(), 1, "a directory that is not there was pushed");
+    assert_eq!(agent.script().pushed.len(), 1, "a missing directory was pushed");
 }
 
 #[tokio::test]
-async fn wrong_usage_ends_with_64_and_asks_nobody() {
+async fn usage_error_exits_64_without_requests() {
     let dir = tempfile::tempdir().unwrap();
     let policy = dir.path().join("policy.toml");
     std::fs::write(&policy, "max_unavailable = 0\n").unwrap();
@@ -272,7 +272,7 @@ async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
 }
 
 #[tokio::test]
-async fn until_canary_of_what_is_over_or_halted_ends_with_its_own_code() {
+async fn until_canary_keeps_finished_or_halted_exit_code() {
     let cases = [
         (None, Outcome::Completed, 0),
         (None, Outcome::RolledBack, 1),
@@ -293,7 +293,7 @@ async fn until_canary_of_what_is_over_or_halted_ends_with_its_own_code() {
 }
 
 #[tokio::test]
-async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
+async fn watch_without_id_includes_rolled_back_rollout() {
     let kind = RolloutKind::RollbackOf.into();
     let rollback_of = Some(7);
     let mut picture = fleet::status();
@@ -308,7 +308,7 @@ async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
 }
 
 #[tokio::test]
-async fn a_time_out_without_a_quorum_names_who_is_missing_and_is_no_time_out() {
+async fn timeout_without_quorum_reports_no_quorum() {
     let picture = fleet::stale(fleet::status(), fleet::without_h2("no answer from h2"));
     let agent = agent(vec![StreamStep::Send(Item::Picture(picture)), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
@@ -318,7 +318,7 @@ async fn a_time_out_without_a_quorum_names_who_is_missing_and_is_no_time_out() {
 }
 
 #[tokio::test]
-async fn a_time_out_before_any_agent_has_answered_is_no_word_that_the_rollout_goes_on() {
+async fn timeout_without_response_claims_no_progress() {
     // Accepts connections but never responds, like the kernel of a hung agent.
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = mute.local_addr().unwrap().to_string();
@@ -330,7 +330,7 @@ async fn a_time_out_before_any_agent_has_answered_is_no_word_that_the_rollout_go
 }
 
 #[tokio::test]
-async fn a_plain_watch_waits_while_the_release_of_the_channel_is_downloaded() {
+async fn watch_waits_for_channel_download() {
     use api::v1::{Channel, ServiceStatus, StatusResponse};
 
     let refused = Some(format!("https://releases/web {}", Channel::FETCHING));

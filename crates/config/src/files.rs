@@ -132,20 +132,20 @@ mod tests {
     use super::*;
 
     fn problems(path: &Path) -> String {
-        let problems = load(path).expect_err("nothing was found wrong");
+        let problems = load(path).expect_err("expected problems");
         let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
         list.join("\n").replace(&path.display().to_string(), "DIR")
     }
 
     fn whole(path: &Path) -> crate::Settings {
-        match load(path).expect("all is right") {
+        match load(path).expect("valid configuration") {
             Loaded::Whole(settings) => *settings,
             Loaded::Partial(partial) => panic!("{partial:?} leaves something to an instance"),
         }
     }
 
     fn write(folder: &Path, name: &str, text: impl AsRef<[u8]>) {
-        fs::write(folder.join(name), text).expect("the test writes its own folder");
+        fs::write(folder.join(name), text).expect("write a test file");
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_the_same_however_it_was_saved() {
+    fn file_encoding_does_not_affect_settings() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("all.toml");
         fs::write(&file, crate::EXAMPLE).unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_cannot_be_read_are_named_along_with_the_problems_of_the_others() {
+    fn unreadable_files_do_not_hide_other_problems() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "10-site.toml", "[agent]\nlog_format = \"xml\"\n");
         write(folder.path(), "20-latin.toml", b"# caf\xe9\n");

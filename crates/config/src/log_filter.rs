@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_that_are_neither_a_level_nor_a_part_are_found() {
+    fn unknown_levels_and_targets_are_reported() {
         assert_eq!(
             unknown_levels("info,loud,raft,agent::feed,raft=lound,tls=3", &["raft"]),
             ["loud", "lound"]
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn no_word_for_a_level_makes_an_agent_silent() {
+    fn level_names_never_silence_the_agent() {
         for (input, expected) in [
             ("info", "info"),
             ("WARN", "warn"),

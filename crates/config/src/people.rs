@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_would_let_too_many_in_is_refused() {
+    fn overly_broad_rule_is_rejected() {
         for (more, why) in [
             ("oidc.issuer = 'https://ci.example'", "needs an id"),
             (

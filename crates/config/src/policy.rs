@@ -186,12 +186,12 @@ mod tests {
     use super::*;
 
     fn problems(text: &str) -> String {
-        let problems = policy(text, "p.toml").expect_err("nothing was found wrong");
+        let problems = policy(text, "p.toml").expect_err("expected problems");
         problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
     }
 
     #[test]
-    fn an_empty_file_is_the_defaults() {
+    fn empty_file_gives_defaults() {
         assert_eq!(policy("", "p.toml"), Ok(DEFAULTS));
     }
 
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn letter_case_and_spaces_do_not_matter_in_a_word() {
+    fn keywords_ignore_case_and_spaces() {
         let input = policy("on_failure = \"Pause \"\n[migrate]\nper = \"HOST\"", "p.toml").unwrap();
         assert_eq!((input.on_failure, input.migrate), (OnFailure::Pause, MigratePer::Host));
     }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_keys_is_the_list_of_what_is_read() {
+    fn key_list_matches_parser() {
         let text: String = POLICY_KEYS.iter().map(|key| format!("{key} = 2020-01-01\n")).collect();
         let found = problems(&text);
         assert_eq!(found.lines().count(), POLICY_KEYS.len(), "{found}");
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_toml_is_named_with_its_lines() {
+    fn invalid_toml_is_reported_with_lines() {
         let found = problems("canary = 1\nwave = \nsoak = \"5s\n");
         assert!(found.starts_with("p.toml:2: "), "{found}");
         assert!(found.contains("\np.toml:3: "), "{found}");

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_is_known_by_account_and_name_and_a_permission_set_by_its_own_name_only() {
+    fn roles_and_permission_sets_match_by_name() {
         let is = |text: &str, account: &str, is_role, name: &str| {
             text.parse::<Principal>().unwrap().is("aws", account, is_role, name)
         };
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_role_and_no_user_is_refused() {
+    fn principal_must_be_role_or_user() {
         for text in [
             "Deploy",
             "arn:aws:iam::123456789012:root",

@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_of_the_pen_is_told_from_another_word() {
+    fn closest_key_matches_only_typos() {
         let known = ["listen", "log", "log_format"];
         assert_eq!(closest_key("lisen", &known), Some("listen"));
         assert_eq!(closest_key("log-format", &known), Some("log_format"));

@@ -27,12 +27,12 @@ fn check(more: &str, expected: &str) {
 }
 
 fn address(text: &str) -> SocketAddr {
-    text.parse().expect("the test's own address")
+    text.parse().expect("valid address")
 }
 
 #[test]
-fn the_example_means_what_it_says() {
-    let settings = read(&[("10.toml", EXAMPLE)]).expect("the example is right");
+fn example_parses_to_expected_settings() {
+    let settings = read(&[("10.toml", EXAMPLE)]).expect("valid example");
     let listed = |host: &str, at: &str, zone: &str, launched| Listed {
         host: host.parse().unwrap(),
         address: address(at),
@@ -126,7 +126,7 @@ fn a_tcp_probe_needs_nothing_else() {
 }
 
 #[test]
-fn grpc_and_command_probes_say_what_they_ask() {
+fn grpc_and_command_probes_are_parsed() {
     let more = r#"
         [service.a]
         port = 9
@@ -149,26 +149,26 @@ fn grpc_and_command_probes_say_what_they_ask() {
 }
 
 #[test]
-fn later_files_win_key_by_key_and_lists_as_a_whole() {
+fn later_files_override_keys_and_replace_lists() {
     let more = "service.web.port = 81\n\
                 inventory.hosts = [{ host = \"h1\", address = \"127.0.0.1:7400\" }]\n\
                 cluster.bootstrap_expect = 1\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("both together are right");
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("valid configuration");
     let web = &settings.services[&"web".parse().unwrap()];
     assert_eq!(web.address, address("127.0.0.1:81"));
-    assert!(web.balancer.is_some(), "what the later file does not say stays");
+    assert!(web.balancer.is_some(), "keys that are not overridden are kept");
     let Inventory::Static { hosts } = &settings.inventory else { panic!("{settings:?}") };
     assert_eq!(hosts.len(), 1);
 }
 
 #[test]
-fn the_zone_is_the_inventorys_where_the_agent_says_none() {
+fn zone_defaults_to_inventory_entry() {
     let text = EXAMPLE.replacen("zone = \"a\"\n", "", 1);
     assert_eq!(read(&[("10.toml", &text)]).unwrap().agent.zone.as_deref(), Some("a"));
 }
 
 #[test]
-fn all_that_is_missing_is_named_at_once() {
+fn all_missing_keys_are_reported() {
     let problems = read(&[("10.toml", "[service.web]\nprobe = {}\nbalancer = {}\n")]).unwrap_err();
     let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
     let expected = [
@@ -185,7 +185,7 @@ fn all_that_is_missing_is_named_at_once() {
 }
 
 #[test]
-fn text_that_is_no_toml_is_named_with_its_line_beside_the_problems_of_other_files() {
+fn invalid_toml_does_not_hide_other_problems() {
     let problems = read(&[
         ("10.toml", "[agent]\nhost = h1\nlisten = \"127.0.0.1:1\"\n"),
         ("15.toml", "[agent]\nlog = \"info\"\nlog = \"debug\"\n"),
@@ -199,17 +199,17 @@ fn text_that_is_no_toml_is_named_with_its_line_beside_the_problems_of_other_file
         "20.toml: transport.colour: unknown key; valid keys: tls, ca, insecure",
         "20.toml: service.web.port: must be 1 to 65535",
     ];
-    assert_eq!(found[2..], rest, "what the broken files might say is not called missing");
+    assert_eq!(found[2..], rest, "unparsable files must not cause missing-key errors");
 }
 
 #[test]
-fn a_number_that_is_too_large_for_toml_is_a_problem_of_its_line() {
+fn integer_overflow_is_reported_with_line() {
     let problems = read(&[("10.toml", "[service.web]\nport = 99999999999999999999999\n")]).unwrap_err();
     assert_eq!((problems.len(), problems[0].line), (1, Some(2)), "{problems:?}");
 }
 
 #[test]
-fn values_are_checked_by_themselves() {
+fn invalid_values_are_reported() {
     check(
         r#"
         [agent]
@@ -257,7 +257,7 @@ fn values_are_checked_by_themselves() {
 }
 
 #[test]
-fn unknown_keys_are_refused_wherever_they_stand() {
+fn unknown_keys_are_rejected_at_any_depth() {
     check(
         r#"
         agnet = {}
@@ -281,7 +281,7 @@ fn unknown_keys_are_refused_wherever_they_stand() {
 }
 
 #[test]
-fn policy_is_sent_away_with_a_hint() {
+fn policy_keys_are_rejected_with_hint() {
     check(
         "policy = {}\nsoak = \"5s\"\n[service.web]\nmax_unavailable = 1\ndeadlines = { stage = \"1s\" }\n",
         "20.toml: service.web.deadlines: is a policy key; move it to a policy file, and pass that with --policy when you push
@@ -292,7 +292,7 @@ fn policy_is_sent_away_with_a_hint() {
 }
 
 #[test]
-fn a_table_and_a_value_are_told_apart() {
+fn table_and_value_mismatch_is_reported() {
     check(
         "agent.host = { name = \"h1\" }\nstore = \"directory\"\nservice.web = 80\n",
         "20.toml: agent.host: must be a quoted string, not a table
@@ -314,7 +314,7 @@ mod relations;
 mod system;
 
 #[test]
-fn a_held_socket_needs_a_probe_that_the_service_itself_answers() {
+fn held_socket_rejects_tcp_probe() {
     check(
         "[service.db]\nport = 5432\nsocket = 'held'\nprobe.kind = 'tcp'\n",
         "20.toml: service.db.socket: a \"tcp\" probe always passes with socket activation; use another probe.kind",
@@ -322,7 +322,7 @@ fn a_held_socket_needs_a_probe_that_the_service_itself_answers() {
 }
 
 #[test]
-fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
+fn process_settings_are_parsed_and_validated() {
     let more = "[service.web]\nuser = \"www\"\ngroup = \"33\"\nworking_directory = \"/srv\"\n\
                 stop_signal = \"SIGQUIT\"\nkill_mode = \"mixed\"\nenvironment_files = [\"/etc/a\", \"-/etc/b\"]\nlimits = { open_files = 1024, core_bytes = 0 }\n";
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
@@ -360,21 +360,21 @@ fn how_programs_are_run_is_read_and_what_is_wrong_with_it_is_said() {
 }
 
 #[test]
-fn the_configuration_that_terraform_writes_is_taken() {
+fn terraform_generated_config_is_valid() {
     let terraform = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
     let text =
-        |file: &str| fs::read_to_string(terraform.join(file)).expect("a file that its tests compare with");
+        |file: &str| fs::read_to_string(terraform.join(file)).expect("read the Terraform fixture");
     // The host-specific keys, which Terraform does not write.
     let host =
         "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
     let fleet = text("fleet/tests/fleet.toml");
     let service = text("service/tests/service.toml");
-    let settings = read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("it is taken");
+    let settings = read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("valid configuration");
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");
-    read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("it is taken");
+    read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("valid configuration");
     read(&[("host", host), ("fleet", &fleet), ("system", &text("fleet/tests/system.toml"))])
-        .expect("it is taken");
+        .expect("valid configuration");
 }
 
 #[test]

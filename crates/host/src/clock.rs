@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_fall_on_multiples_of_their_period_and_are_never_now() {
+    fn next_tick_is_aligned_and_in_the_future() {
         let rest =
             |period, since| until_next_tick(Duration::from_millis(period), Duration::from_millis(since));
         let rests = [rest(500, 7_300), rest(1_000, 7_300), rest(2_000, 7_300), rest(500, 7_500)];

@@ -43,15 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_found_after_its_file_was_replaced_and_not_when_it_is_gone() {
+    fn program_is_found_if_replaced_but_not_if_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("deployinatord");
         let reported = folder.path().join("deployinatord (deleted)");
-        assert_eq!(file(&reported), None, "it is gone");
+        assert_eq!(file(&reported), None, "the file was deleted");
         fs::write(&path, "").unwrap();
         assert_eq!(file(&path).as_ref(), Some(&path));
-        assert_eq!(file(&reported).as_ref(), Some(&path), "another one has taken its place");
+        assert_eq!(file(&reported).as_ref(), Some(&path), "the file was replaced");
         fs::write(&reported, "").unwrap();
-        assert_eq!(file(&reported).as_ref(), Some(&reported), "it is called that");
+        assert_eq!(file(&reported).as_ref(), Some(&reported), "the suffix is part of the file name");
     }
 }

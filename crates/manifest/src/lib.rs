@@ -1,6 +1,7 @@
-//! Reads a release's optional `deployinator.toml`.
+//! Reads a release's optional `deployinator.toml`, and checks it against the release's files or container image.
 //!
-//! The file is written by a deployer but read as root, so symlinks must not leave the release and errors never quote values.
+//! A deployer writes the file but root reads it, so errors never quote values, and symlinks may leave the release only
+//! within the Nix store.
 
 mod contract;
 mod definition;

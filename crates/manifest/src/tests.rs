@@ -137,7 +137,7 @@ fn a_misnamed_file_is_named() {
 }
 
 #[test]
-fn a_wrapper_that_names_its_store_path_is_a_mistake_if_the_service_has_folders() {
+fn store_path_wrapper_with_folders_is_reported() {
     let store = tempfile::tempdir().unwrap();
     let root = store.path().join("shop");
     fs::create_dir_all(root.join("bin")).unwrap();

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standing_is_never_better_than_the_worst() {
+    fn combined_health_is_the_worst_health() {
         let unhealthy = |reason: &str| TargetHealth::Unhealthy { reason: reason.to_owned() };
         let unused = |reason: &str| TargetHealth::Unused { reason: reason.to_owned() };
         let absent = TargetHealth::Absent;

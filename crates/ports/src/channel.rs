@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_below_a_prefix_only_at_a_slash_and_without_dots() {
+    fn prefix_match_needs_slash_and_rejects_dots() {
         let below = |address| is_below(address, "https://h/web/");
         assert!(["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"].into_iter().all(below));
         let outside =
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_read_and_shown_as_they_were_written() {
+    fn channel_addresses_round_trip() {
         for text in [
             "s3://releases/web/stable",
             "s3://releases.example/web?region=eu-west-1",
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_says_what_would_be_one() {
+    fn invalid_address_error_shows_valid_forms() {
         for (text, why) in [
             ("/srv/web", InvalidAddress::Kind),
             ("ftp://host/web", InvalidAddress::Kind),

@@ -1,5 +1,5 @@
 //! The traits for external systems: balancer, inventory, release store, archive origin, supervisor, prober, release
-//! channel, secret source and termination notices.
+//! channel, secret source, release transfer between hosts, and termination notices.
 //!
 //! Each trait is named after its role, never after a vendor. [`Balancer`], [`Inventory`], [`Prober`], [`ReleaseStore`]
 //! and [`Supervisor`] come with a fake that supports fault injection. The balancer and the store also have a contract

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_where_it_begins_and_how_long_the_whole_is() {
+    fn response_gives_offset_and_total_length() {
         let whole = head(200, &[("content-length", "10"), ("etag", "\"a\"")]).unwrap();
         assert_eq!(whole, Head { from: 0, length: Some(10), tag: Some("\"a\"".into()), encoding: None });
         assert_eq!(head(200, &[("content-encoding", "br")]).unwrap().encoding.as_deref(), Some("br"));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_an_archive_says_what_to_do() {
+    fn error_response_has_a_hint() {
         for (status, kind, message) in [
             (302, FaultKind::Permanent, "cannot be followed: correct the address"),
             (403, FaultKind::Permanent, "give the hosts read access"),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_replaced_is_not_read_on() {
+    fn replaced_archive_is_not_resumed() {
         let head = |from, length, tag: &str| Head { from, length, tag: Some(tag.to_owned()), encoding: None };
         assert_eq!(Resume { from: 5, tag: None }.range(), "bytes=5-");
         for (now, continues) in [

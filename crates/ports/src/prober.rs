@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_probe_is_told_from_every_other_by_its_words() {
+    fn probe_descriptions_are_distinct() {
         let timeout = Duration::from_secs(1);
         let command = |words: &[&str]| ProbeSpec::Command {
             argv: words.iter().map(ToString::to_string).collect(),

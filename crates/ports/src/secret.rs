@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_names_what_keeps_the_secret_and_is_written_as_it_was_read() {
+    fn secret_addresses_round_trip() {
         let key = |key: &str| Provider::SecretsManager { key: Some(key.into()) };
         let table = [
             ("ssm:/prod/web/database", Provider::ParameterStore, None),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_of_a_secret_is_refused() {
+    fn invalid_secret_address_is_rejected() {
         let wrong = [
             "",
             "hunter2",

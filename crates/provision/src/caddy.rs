@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_our_caddy_goes_with_its_last_site() {
+    fn last_site_removes_caddy_only_if_we_installed_it() {
         let file = |name: &str| {
             let site = format!(r#"{{"service":"{name}","domains":[],"has_acme_root":false,"ports":[]}}"#);
             (format!("{name}.caddy"), format!("{SITE_PREFIX}{site}"))

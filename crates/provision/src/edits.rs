@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_difference_has_the_changed_keys_without_the_values_of_variables() {
+    fn diff_lists_changed_keys_and_hides_variables() {
         let text = "service.web = { run = false, port = 8080, environment.TOKEN = 'hunter2' }";
         let edits = [edit("h1", text), edit("h2", "# nothing"), edit("h3", text)].map(Result::unwrap);
         let expected = [
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn the_agent_restarts_only_for_keys_that_a_reload_does_not_apply() {
+    fn agent_restarts_only_for_keys_that_a_reload_does_not_apply() {
         assert!(!edit("h1", "people.bob.role = 'viewer'").unwrap().needs_restart);
         assert!(edit("h1", "metrics.listen = '127.0.0.1:7401'").unwrap().needs_restart);
         assert!(edit("h1", "alarms.cloudwatch = true").unwrap().needs_restart);

@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_keeps_its_ca_when_resumed_and_reuses_no_key() {
+    fn replacement_keeps_its_ca_when_resumed_and_reuses_no_key() {
         let home = tempfile::tempdir().unwrap();
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.initialize().unwrap();

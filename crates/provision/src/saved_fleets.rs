@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fleet_follows_its_hosts_unless_it_is_reached_indirectly() {
+    fn fleet_follows_its_hosts_unless_it_is_reached_indirectly() {
         let hosts = |numbers: &[u8]| -> Vec<SocketAddr> {
             numbers.iter().map(|&number| ([10, 0, 0, number], 7100).into()).collect()
         };
@@ -230,6 +230,6 @@ mod tests {
         let fleets = Fleets::at(home.path());
         assert_eq!(fleets.default_name(), Ok(None));
         write(&fleets.default_file(), "").unwrap();
-        assert_eq!(fleets.default_name(), Ok(None), "a file that was cut short names none");
+        assert_eq!(fleets.default_name(), Ok(None), "a truncated file selects no fleet");
     }
 }

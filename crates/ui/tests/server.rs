@@ -97,7 +97,7 @@ async fn other_users_need_the_token_of_this_start() {
 }
 
 #[tokio::test]
-async fn it_listens_on_one_loopback_address() {
+async fn server_listens_only_on_loopback() {
     with_site(async |site| {
         // This would fail if the server had the port on all addresses.
         std::net::TcpListener::bind(site.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
@@ -244,7 +244,7 @@ async fn a_wait_for_a_system_change_has_its_command() {
 }
 
 #[tokio::test]
-async fn abort_names_all_services_and_is_not_offered_after_an_irreversible_migration() {
+async fn abort_hint_lists_services_unless_irreversible() {
     for (irreversible, floor, is_offered) in [(false, 0, true), (true, 0, false), (false, 1, false)] {
         let active = Some(v1::Rollout {
             joint: vec!["web".into(), "worker".into()],
@@ -337,7 +337,7 @@ async fn a_service_without_a_release_is_not_healthy() {
 }
 
 #[tokio::test]
-async fn a_rollback_is_named_and_counts_only_the_hosts_that_go_back() {
+async fn rollback_is_named_and_counts_only_the_hosts_that_go_back() {
     use v1::PartState::{Changed, Failed, Pending};
 
     let part =

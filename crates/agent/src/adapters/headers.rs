@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_longest_prefix_supplies_the_headers_and_no_error_quotes_them() {
+    fn longest_prefix_selects_headers_and_errors_hide_them() {
         let dir = tempfile::tempdir().unwrap();
         let entry = |url: &str, name: &str, text: &str| {
             fs::write(dir.path().join(name), text).unwrap();

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_written_without_need_and_a_torn_file_is_ignored() {
+    fn file_is_written_lazily_and_ignored_if_torn() {
         let dir = tempfile::tempdir().unwrap();
         let registrations = Registrations::open(dir.path());
         registrations.leave(vec![]).unwrap();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_listen_address_is_the_source_if_it_can_reach_the_peer() {
+    fn listen_address_is_the_source_if_it_can_reach_the_peer() {
         for (listen, to, expected) in [
             ("10.0.0.1", "10.0.0.2", Some("10.0.0.1")),
             ("127.0.0.5", "127.0.0.6", Some("127.0.0.5")),

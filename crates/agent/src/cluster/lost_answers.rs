@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejected_proposal_has_no_effect_but_an_undecided_one_may() {
+    fn rejected_proposal_has_no_effect_but_an_undecided_one_may() {
         assert!(!may_be_taken(&Status::failed_precondition("this agent does not lead")));
         assert!(!may_be_taken(&Status::unavailable("this agent is in no cluster yet")));
         let mut undecided = Status::failed_precondition("not seen committed");

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_share_the_followers_and_come_before_other_hosts() {
+    fn followers_are_spread_over_members_first() {
         let dir = tempfile::tempdir().unwrap();
         let peers = Peers::open(dir.path().join("peers.json"));
         let [other, voters @ ..] = [1, 2, 3, 4].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leaders_share_of_a_large_fleet_goes_to_the_other_members_evenly() {
+    fn large_fleet_moves_followers_off_the_leader() {
         let dir = tempfile::tempdir().unwrap();
         let peers = Peers::open(dir.path().join("peers.json"));
         let voters = [1, 2, 3, 4, 5].map(|number| SocketAddr::from(([127, 0, 0, number], 7100)));

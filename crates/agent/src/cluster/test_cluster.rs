@@ -87,7 +87,8 @@ pub(crate) async fn two_nodes(dir: &Path) -> (Link, Arc<AtomicBool>) {
     timeout(TEST_TIMEOUT, leads).await.expect("the first node did not become leader").unwrap();
     // Keeps the follower alive while the link is in use.
     tokio::spawn(async move { second.status().wait_for(|now| now.role == Role::Stopped).await.map(drop) });
-    let (host, cluster) = ("h1".parse().unwrap(), "blue".parse().unwrap());
+    let host = "h1".parse().unwrap();
+    let cluster = "blue".parse().unwrap();
     let peers = Peers::open(dir.join("peers.json"));
     let deps = LinkDeps {
         me: first_address,

@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reload_applies_notifications_but_not_the_metrics_address() {
+    fn reload_applies_notifications_but_not_the_metrics_address() {
         let dir = tempfile::tempdir().unwrap();
         let (host, _services) = config::EXAMPLE.split_once("[service.").unwrap();
         std::fs::write(dir.path().join("1.toml"), host).unwrap();

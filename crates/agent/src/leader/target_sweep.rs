@@ -121,7 +121,7 @@ mod tests {
     use crate::cluster::{fixtures::fleet_behind, leadership::HostProfile};
 
     #[test]
-    fn the_groups_in_use_are_swept_and_not_those_in_the_files() {
+    fn sweep_uses_active_groups_not_configured_ones() {
         let fleet = fleet_behind("arn:aws:new at 80");
         let swept = |applied: Option<&str>| -> Vec<String> {
             let applied = applied.map(|text| ("web".parse().unwrap(), text.to_owned()));

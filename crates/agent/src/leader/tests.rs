@@ -46,7 +46,7 @@ async fn enrol(link: &Link, host: &HostId) {
 }
 
 #[tokio::test]
-async fn a_host_that_reports_before_the_proposal_is_not_marked_silent() {
+async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
     let dir = tempfile::TempDir::new().unwrap();
     let (link, _offline) = two_nodes(dir.path()).await;
     let [gone, back]: [HostId; 2] = ["h1", "h2"].map(|host| host.parse().unwrap());

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_task_that_has_failed_for_long_is_a_notice() {
+    async fn only_long_failing_tasks_raise_a_notice() {
         let (failed, failure) = watch::channel(None);
         let tasks = Tasks::new(failed);
         let notices = || task_notices(&tasks).collect::<Vec<_>>();

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_message_that_is_rejected_repeatedly_is_given_up() {
+    fn message_is_dropped_only_after_repeated_rejection() {
         let answer = |status, seconds: Option<u64>| Failure::Status {
             status,
             retry_after: seconds.map(Duration::from_secs),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_receiver_is_told_of_each_overflow_once() {
+    fn each_overflow_is_reported_once() {
         let mut outbox = Outbox::default();
         let target = outbox.targets.entry("a".into()).or_default();
         (target.dropped, target.dropped_reported) = (5, 2);

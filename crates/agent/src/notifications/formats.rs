@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signatures_match_those_of_the_python_package_standardwebhooks() {
+    fn signatures_match_python_standardwebhooks() {
         assert_eq!(
             signature(&[vec![1; 32], vec![2; 32]], "msg_1", "1700000000", r#"{"a":"é"}"#),
             "v1,iNPUmk5P8d/LYhZtYkc3rAouhw5K+TPGhW6pHkDBHn4= v1,/BGTcHNWczH+ndNWPxI0/xazPyZ/RtpFvn/KVCr5wjQ="
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn slack_gets_users_text_as_escaped_plain_text_within_its_limit() {
+    fn slack_text_is_escaped_and_truncated() {
         let details = vec!["<!channel> *a* &".into(), "&".repeat(700)];
         let message = Message { title: "web is down".into(), details, ..Message::default() };
         let body = slack("prod", &Envelope { id: "msg_1".into(), at: WallTime(0), message });
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn text_mentions_nobody_and_disguises_no_link() {
+    fn text_cannot_inject_mentions_or_links() {
         for (line, expected) in [
             ("@channel, (@bob) x@everyone @system-admins", "@|channel, (@|bob) x@|everyone @|system-admins"),
             ("[runbook](https://example.com)", "[runbook]|(https://example.com)"),

@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_of_a_thousand_hosts_is_a_short_message_without_tokens() {
+    fn large_outage_message_is_short_and_has_no_tokens() {
         let host = |number| v1::HostStatus {
             host: format!("h{number}"),
             trouble: format!("{}\nhttps://example.com/?token=hush {}", number % 10, "é".repeat(900)),
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_that_has_left_the_history_still_gets_its_message() {
+    fn rollout_that_has_left_the_history_still_gets_its_message() {
         let ending =
             Ending { service: ServiceName::system(), rollout: RolloutId(7), outcome: Outcome::RolledBack };
         assert_eq!(ended(&Fleet::default(), &ending).unwrap().title, "rollout r7 of @system: rolled back");

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_problem_is_reported_once_whoever_leads() {
+    fn problem_is_reported_once_across_leaders() {
         for (after_ms, script, expected) in [
             (2000, "out out ok out out", ""),
             (2000, "out out out out", "service_down"),

@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stop_request_during_a_cluster_switch_overrides_the_restart() {
+    async fn stop_request_during_a_cluster_switch_overrides_the_restart() {
         let restart = Outcome::Restart { open_files: None };
         let (request_stop, mut shutdown) = oneshot::channel::<()>();
         let mut stop = pin!(async {

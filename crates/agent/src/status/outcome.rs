@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_skipped_only_if_its_whole_change_is_on_record_and_has_no_step() {
+    fn host_counts_as_skipped_only_with_full_record() {
         let fence = Fence { incarnation: Incarnation(0), revision: Revision(1) };
         let granted = &EventKind::Granted { fence, to: None };
         let moved = &EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };

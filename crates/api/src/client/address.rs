@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_added_where_none_is_given() {
+    fn missing_port_gets_default() {
         let read = |text: &str| text.parse::<Address>().map(|address| address.to_string());
         assert_eq!(read("h1").unwrap(), "h1:7100");
         assert_eq!(read(" 10.0.0.1:9 ").unwrap(), "10.0.0.1:9");
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_address_is_rejected() {
         for bad in ["", "h1:", "h1:port", "h1:70000", "a b", "https://h1:1", "h1/path", "me@h1:1", ":1"] {
             assert!(bad.parse::<Address>().is_err(), "{bad:?} was accepted");
         }

@@ -126,7 +126,7 @@ mod tests {
     };
 
     #[tokio::test]
-    async fn agents_that_are_frozen_keep_nobody_from_an_answer() {
+    async fn frozen_agents_do_not_block_response() {
         // The kernel accepts connections on these sockets, but nothing responds.
         let frozen = [
             TcpListener::bind("127.0.0.1:0").await.unwrap(),

@@ -47,7 +47,7 @@ async fn closed_port() -> Address {
 }
 
 #[tokio::test]
-async fn a_call_goes_to_the_next_agent_when_one_is_away() {
+async fn call_fails_over_to_next_agent() {
     let live = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[&closed_port().await, live.address()]);
     assert_eq!(client.push(push()).await.unwrap(), pushed());
@@ -55,7 +55,7 @@ async fn a_call_goes_to_the_next_agent_when_one_is_away() {
 }
 
 #[tokio::test]
-async fn when_nobody_answers_every_try_is_named() {
+async fn unreachable_error_lists_every_attempt() {
     let one = closed_port().await;
     let two = closed_port().await;
     let began = Instant::now();
@@ -69,7 +69,7 @@ async fn when_nobody_answers_every_try_is_named() {
 }
 
 #[tokio::test]
-async fn an_agent_that_takes_connections_and_says_nothing_costs_less_than_five_seconds() {
+async fn silent_agent_times_out_within_five_seconds() {
     let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address: Address = frozen.local_addr().unwrap().to_string().parse().unwrap();
     let live = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
@@ -93,7 +93,7 @@ async fn a_refusal_is_final_and_keeps_its_next_step() {
 }
 
 #[tokio::test]
-async fn no_quorum_names_who_is_missing_unless_another_agent_has_one() {
+async fn no_quorum_fails_over_or_lists_missing_voters() {
     let stale = Stale { reason: "h2 and h3 do not answer".into(), missing: Vec::new() };
     let script = || Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() };
     let one = FakeAgent::start(script()).await;
@@ -114,7 +114,7 @@ fn broken() -> tonic::Status {
 }
 
 #[tokio::test]
-async fn a_roll_back_whose_answer_is_lost_is_not_sent_again() {
+async fn rollback_is_not_resent_after_lost_response() {
     let lost = FakeAgent::start(Script { push: Some(Err(broken())), ..Script::default() }).await;
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[lost.address(), other.address()]);
@@ -127,7 +127,7 @@ async fn a_roll_back_whose_answer_is_lost_is_not_sent_again() {
 }
 
 #[tokio::test]
-async fn what_an_agent_says_it_has_not_done_is_asked_of_the_next_one() {
+async fn unapplied_request_is_retried_on_next_agent() {
     let stale = Stale { reason: "h2 and h3 do not answer".into(), missing: Vec::new() };
     let minority =
         FakeAgent::start(Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() }).await;
@@ -138,7 +138,7 @@ async fn what_an_agent_says_it_has_not_done_is_asked_of_the_next_one() {
 }
 
 #[tokio::test]
-async fn what_a_leader_may_have_taken_is_told_as_such_and_not_as_a_lost_majority() {
+async fn unknown_outcome_is_not_reported_as_no_quorum() {
     let result_unknown = || refusal::answer_lost("the leader's answer was lost");
     let script =
         || Script { push: Some(Err(result_unknown())), refusal: Some(result_unknown()), ..Script::default() };
@@ -153,11 +153,11 @@ async fn what_a_leader_may_have_taken_is_told_as_such_and_not_as_a_lost_majority
     let error = client.operate(pause).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
     let asked = one.script().operated.len() + two.script().operated.len();
-    assert_eq!(asked, 1, "a pause may meet the next rollout");
+    assert_eq!(asked, 1, "a resent pause could hit the next rollout");
 }
 
 #[tokio::test]
-async fn a_stale_status_is_given_only_when_there_is_no_better_one() {
+async fn stale_status_is_last_resort() {
     let stale = || Some(Stale { reason: "h2 is away".into(), missing: vec!["h2".into()] });
     let old = FakeAgent::start(Script { status: Some(Ok(status(3, stale()))), ..Script::default() }).await;
     let older = FakeAgent::start(Script { status: Some(Ok(status(2, stale()))), ..Script::default() }).await;

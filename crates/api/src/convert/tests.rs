@@ -12,7 +12,7 @@ use super::{FromWire as _, Push, enums::ToWire};
 use crate::v1;
 
 #[test]
-fn what_is_too_long_or_too_large_is_refused_with_its_field() {
+fn oversized_value_error_names_field() {
     let long = "x".repeat(5 << 20);
     let push = || v1::PushRequest { service: "web".into(), source: "/r".into(), ..Default::default() };
     let by = |name: &str, reason: &str| {
@@ -72,7 +72,7 @@ fn what_is_too_long_or_too_large_is_refused_with_its_field() {
 }
 
 #[test]
-fn a_push_names_what_is_pushed_and_a_word_that_is_not_known_is_refused() {
+fn push_requires_source_and_known_enum_values() {
     let wire = v1::PushRequest { service: "web".into(), ..v1::PushRequest::default() };
     assert_eq!(Push::try_from(wire).unwrap_err().field, "source");
     let request = v1::Policy { on_failure: 99, ..v1::Policy::default() };
@@ -81,7 +81,7 @@ fn a_push_names_what_is_pushed_and_a_word_that_is_not_known_is_refused() {
 }
 
 #[test]
-fn fields_that_a_policy_does_not_have_are_the_defaults() {
+fn missing_policy_fields_use_defaults() {
     let policy = Policy {
         beside: false,
         downtime: true,
@@ -102,7 +102,7 @@ fn fields_that_a_policy_does_not_have_are_the_defaults() {
 }
 
 #[test]
-fn words_are_the_same_on_the_wire_and_in_the_model() {
+fn enum_names_match_between_wire_and_model() {
     for phase in PhaseKind::ALL {
         assert_eq!(crate::word::<v1::HostPhase>(phase.to_wire()), phase.word());
     }
@@ -138,7 +138,7 @@ fn a_missing_generation_does_not_set_the_floor_to_zero() {
 }
 
 #[test]
-fn gates_and_alarms_survive_the_wire_and_mistakes_name_their_field() {
+fn gates_and_alarms_round_trip_and_are_validated() {
     let text = || Some("a\nb".to_owned());
     let alarm = |name: &str| v1::Alarm {
         name: name.into(),

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_is_told_from_a_host_named_ec2() {
+    fn ec2_tag_is_distinct_from_host_named_ec2() {
         for text in ["ec2:shop", "ec2-public:shop", "ec2:shop:9"] {
             let parsed: Agents = text.parse().unwrap();
             assert!(matches!(parsed, Agents::Tagged(_)), "{text}");
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_list_of_agents_is_none_and_a_comma_too_many_does_no_harm() {
+    fn agent_list_ignores_empty_entries() {
         let to_strings = |agents: Vec<Agents>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
         let listed = |listed: Option<&str>| agents_from_env(listed.map(str::to_owned)).map(to_strings);
         for none in [None, Some(""), Some(" "), Some(",")] {
@@ -122,15 +122,15 @@ mod tests {
         }
         assert_eq!(listed(Some("h1, h2:9,")).unwrap(), ["h1:7100", "h2:9"]);
         assert!(listed(Some("h1,h2:port")).unwrap_err().starts_with("read DEPLOYINATOR_AGENTS: address"));
-        let typed = |typed: &[&str]| {
-            let typed: Vec<String> = typed.iter().map(|agent| (*agent).to_owned()).collect();
-            agents_from_option::<Agents>(&typed).map(|agents| agents.len())
+        let input = |input: &[&str]| {
+            let input: Vec<String> = input.iter().map(|agent| (*agent).to_owned()).collect();
+            agents_from_option::<Agents>(&input).map(|agents| agents.len())
         };
-        assert_eq!((typed(&[]), typed(&["h3", ""])), (Ok(0), Ok(1)));
+        assert_eq!((input(&[]), input(&["h3", ""])), (Ok(0), Ok(1)));
         assert_eq!(
-            typed(&[""]),
+            input(&[""]),
             Err("--agent is empty: give an address, or omit the option".into()),
-            "it is not taken to mean another one"
+            "an empty option must not select a default"
         );
     }
 }

@@ -288,12 +288,12 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_arguments_contradict_nothing() {
+    fn argument_definitions_are_consistent() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn a_timeout_without_a_wait_is_wrong_usage() {
+    fn timeout_requires_wait() {
         let parsed =
             Arguments::try_parse_from(["deployinator", "push", "x", "--service", "web", "--timeout", "5s"]);
         assert!(parsed.is_err());
@@ -307,13 +307,13 @@ mod tests {
             "--timeout",
             "5s",
         ]);
-        let Command::Push(push) = parsed.unwrap().command else { panic!("another command") };
+        let Command::Push(push) = parsed.unwrap().command else { panic!("expected a push command") };
         assert_eq!(push.wait.timeout, Some(Duration::from_secs(5)));
     }
 
     #[test]
-    fn a_service_is_named_in_a_word_or_in_an_option() {
-        for typed in [
+    fn service_is_positional_or_option() {
+        for input in [
             "status",
             "history",
             "logs",
@@ -333,18 +333,18 @@ mod tests {
             "policy set policy.toml",
         ] {
             for named in ["", " web", " --service web"] {
-                let typed = format!("deployinator {typed}{named}");
-                assert!(Arguments::try_parse_from(typed.split(' ')).is_ok(), "{typed}");
+                let input = format!("deployinator {input}{named}");
+                assert!(Arguments::try_parse_from(input.split(' ')).is_ok(), "{input}");
             }
-            let twice = format!("deployinator {typed} web --service api");
-            assert!(Arguments::try_parse_from(twice.split(' ')).is_err() || typed == "watch", "{twice}");
+            let twice = format!("deployinator {input} web --service api");
+            assert!(Arguments::try_parse_from(twice.split(' ')).is_err() || input == "watch", "{twice}");
         }
     }
 
     #[test]
     fn aliases_select_the_same_command() {
-        let parsed = |typed: &str| {
-            let words = ["deployinator"].into_iter().chain(typed.split(' '));
+        let parsed = |input: &str| {
+            let words = ["deployinator"].into_iter().chain(input.split(' '));
             format!("{:?}", Arguments::try_parse_from(words).unwrap().command)
         };
         for (alias, name) in [

@@ -45,28 +45,28 @@ mod tests {
     use super::*;
     use crate::args::Arguments;
 
-    fn error_for(typed: &str) -> String {
-        let typed = ["deployinator"].into_iter().chain(typed.split(' '));
-        add_suggestions(Arguments::try_parse_from(typed).expect_err("it is no verb")).to_string()
+    fn error_for(input: &str) -> String {
+        let input = ["deployinator"].into_iter().chain(input.split(' '));
+        add_suggestions(Arguments::try_parse_from(input).expect_err("unknown subcommand")).to_string()
     }
 
     #[test]
-    fn verbs_of_other_tools_lead_to_ours() {
+    fn other_tools_commands_get_suggestions() {
         assert!(error_for("ls").contains("'status', 'hosts list'"), "{}", error_for("ls"));
         assert!(error_for("undo web").contains("'rollback'"), "{}", error_for("undo web"));
         assert!(
             error_for("statsu").contains("'status'"),
-            "a slip is still told from a word: {}",
+            "typos still get a suggestion: {}",
             error_for("statsu")
         );
     }
 
     #[test]
-    fn what_is_suggested_exists_and_what_is_explained_does_not() {
+    fn suggestions_match_existing_commands() {
         for (theirs, ours) in SUGGESTIONS {
             for verb in *ours {
-                let typed = ["deployinator"].into_iter().chain(verb.split(' '));
-                if let Err(error) = Arguments::try_parse_from(typed) {
+                let input = ["deployinator"].into_iter().chain(verb.split(' '));
+                if let Err(error) = Arguments::try_parse_from(input) {
                     assert!(
                         error.kind() != ErrorKind::InvalidSubcommand
                             && error.kind() != ErrorKind::UnknownArgument,
@@ -75,7 +75,7 @@ mod tests {
                 }
             }
             for verb in *theirs {
-                let error = Arguments::try_parse_from(["deployinator", verb]).expect_err("it is no verb");
+                let error = Arguments::try_parse_from(["deployinator", verb]).expect_err("unknown subcommand");
                 assert_eq!(error.kind(), ErrorKind::InvalidSubcommand, "{verb}");
             }
         }

@@ -220,7 +220,7 @@ mod tests {
     use super::Arguments;
 
     #[test]
-    fn every_command_has_a_module_of_its_name_and_there_are_no_others() {
+    fn command_modules_match_commands() {
         let modules: BTreeSet<String> = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands"))
             .unwrap()
             .map(|entry| entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())

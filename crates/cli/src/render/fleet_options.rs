@@ -29,7 +29,7 @@ fn insert_options(text: &str, options: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_suggested_command_names_the_fleet_and_the_name_of_the_program_does_not() {
+    fn fleet_option_is_added_only_to_commands() {
         let text = "deployinator: busy; `deployinator status web`, or `deployinator abort web`, not `deployinator ca new web`";
         let output = super::insert_options(text, "--fleet test");
         assert_eq!(

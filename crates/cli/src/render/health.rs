@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn each_word_is_more_than_the_one_before() {
+    fn health_states_are_ordered() {
         let one = |instance: Instance| Health { instances: vec![instance], ..good() };
         let failed = |reason: &str| Some(Probe { passed: false, ago_ms: 12_000, reason: reason.to_owned() });
         let ended = Some("exited with code 3".to_owned());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_should_be_is_left_out_of_a_long_list() {
+    fn long_list_omits_healthy_entries() {
         let paint = Paint { colored: false };
         assert_eq!(line(&host(good()), false, paint), None);
         let wants = Health { instances_wanted: Some(2), ..good() };
@@ -174,6 +174,6 @@ mod tests {
         assert_eq!(line(&nothing, true, paint), None);
         let stopped = Health { instances: vec![Instance { pid: None, restarts: 0, ended: None }], ..good() };
         let idle = HostStatus { current: None, ..host(stopped) };
-        assert_eq!(line(&idle, true, paint), None, "nothing is to run there");
+        assert_eq!(line(&idle, true, paint), None, "the host should run nothing");
     }
 }

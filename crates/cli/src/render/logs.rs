@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_tells_whose_a_line_is() {
+    fn label_identifies_line_source() {
         let web = "web".parse::<ServiceName>().unwrap();
         let plain = Paint { colored: false };
         let mut columns = Columns::default();
@@ -278,14 +278,14 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_obeys_nothing_that_a_program_wrote() {
+    fn program_output_cannot_control_terminal() {
         assert_eq!(neutral("plain\ttext ü"), "plain\ttext ü");
         assert_eq!(neutral("\x1b[31mred\x07\x7f\r\0"), "^[[31mred^G^?^M^@");
         assert_eq!(neutral("windows\r"), "windows");
         assert_eq!(neutral("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
         let coloured = LogLines { lines: vec![line("\x1b[31m"), line("b")], ..source(false) };
         let texts: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
-        assert_eq!(texts, ["\x1b[31m", "b"], "programs get what was written");
+        assert_eq!(texts, ["\x1b[31m", "b"], "raw output is unchanged");
     }
 
     #[test]

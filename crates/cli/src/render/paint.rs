@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_has_its_own_line_and_is_indented_only_as_far_as_it_fits() {
+    fn command_gets_own_line_and_fitting_indent() {
         let shown = |text: &str| copyable(&wrap(&wrap(text, Some(40), 8), Some(40), 4), Some(40));
         assert_eq!(
             shown("see `deployinator status`; or wait"),
@@ -208,7 +208,7 @@ mod tests {
         let text = "  waits: one two three four five six seven eight nine";
         let wrapped = wrap(text, Some(30), 9);
         assert_eq!(wrapped, "  waits: one two three four\n         five six seven eight\n         nine");
-        assert_eq!(wrap(text, None, 9), text, "in a pipe nothing is broken");
+        assert_eq!(wrap(text, None, 9), text, "piped output is not wrapped");
         let painted = Paint { colored: true }.bad("red");
         let line = format!("{painted} {}", "x ".repeat(40));
         assert!(wrap(&line, Some(40), 2).lines().all(|line| columns(line) <= 40));

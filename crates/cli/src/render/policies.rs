@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_is_what_can_be_set() {
+    fn rendered_policy_round_trips() {
         same(&model::Policy::default());
         let changed = model::Policy {
             wave: NonZeroU32::new(3),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_is_told_key_by_key() {
+    fn policy_diff_lists_changed_keys() {
         let before = model::Policy::default();
         let mut after =
             model::Policy { wave: NonZeroU32::new(3), soak: Duration::from_millis(300), ..before.clone() };

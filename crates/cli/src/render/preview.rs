@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_who_goes_when_and_what_stands_against_it() {
+    fn preview_shows_order_and_blockers() {
         let text = text(&preview(3, &End::Held), Paint { colored: false });
         assert_eq!(
             text,
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_fleet_is_summed_up_for_people_and_whole_for_programs() {
+    fn large_preview_is_summarised_only_in_text() {
         let preview = preview(300, &End::Over(model::fleet::Outcome::Completed));
         let text = text(&preview, Paint { colored: false });
         assert!(text.contains("and 287 more batches"), "{text}");

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_is_left_out() {
+    fn unknown_values_are_omitted() {
         let so_far = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
         assert_eq!(format_bytes("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
         assert_eq!(format_bytes("fetched", so_far(0)), "fetched 1.5 MB");

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_as_wide_as_what_is_in_them() {
+    fn columns_fit_their_content() {
         let mut table = Table::new(["host", "zone"]);
         table.row(["a-long-name".into(), "a".into()]);
         table.note("more of it");

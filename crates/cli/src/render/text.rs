@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_utc() {
+    fn times_are_formatted_in_utc() {
         assert_eq!(clock(86_400_000 + 3_723_004), "01:02:03.004");
         assert_eq!(date(0), "1970-01-01 00:00:00");
     }

@@ -41,7 +41,7 @@ fn services_keep_the_order_of_the_file_and_survive_the_record() {
 }
 
 #[test]
-fn each_problem_names_its_line_and_the_way_out() {
+fn problems_include_line_and_fix() {
     for (line, expected) in [
         ("prot = 8080", "service.web.prot: unknown key; did you mean \"port\"?"),
         ("user = 'root'", "service.web.user: only the hosts can set it"),
@@ -84,7 +84,7 @@ fn name_is_checked_and_recorded() {
 }
 
 #[test]
-fn a_host_wins_key_by_key() {
+fn host_keys_override_release_keys() {
     let text = "[service.api]\nport = 9000\ninstances = 2\nready = 'notify'\nlimits = { open_files = 999, processes = 9 }";
     let keys = read(text).unwrap().record.services.remove(0).keys;
     let own = host("instances = 1\nready = 'notify'\nlimits.processes = 5");

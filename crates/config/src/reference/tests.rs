@@ -151,7 +151,7 @@ fn keys_of(value: &Value, name: &str, keys: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_reference_names_the_keys_that_are_read_and_no_others() {
+fn reference_lists_exactly_the_parsed_keys() {
     let mut read = BTreeSet::new();
     let first = (PROBES[0], BALANCERS[0], INVENTORIES[0]);
     let probes = PROBES.map(|probe| (probe, first.1, first.2));
@@ -199,13 +199,13 @@ fn the_reference_names_every_key_of_a_policy() {
 }
 
 #[test]
-fn the_examples_are_right() {
-    crate::parse("dir", &[("example.toml".into(), EXAMPLE.into())]).expect("the example is right");
-    crate::policy(POLICY_EXAMPLE, "policy.toml").expect("the example of a policy is right");
+fn reference_examples_are_valid() {
+    crate::parse("dir", &[("example.toml".into(), EXAMPLE.into())]).expect("valid example");
+    crate::policy(POLICY_EXAMPLE, "policy.toml").expect("valid policy example");
 }
 
 #[test]
-fn the_page_is_current() {
+fn configuration_page_is_current() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     let page = reference();
     if std::env::var_os("UPDATE_DOCS").is_some() {

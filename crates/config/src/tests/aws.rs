@@ -44,15 +44,15 @@ fn loaded(more: &str) -> Loaded {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("10.toml"), EC2).unwrap();
     std::fs::write(folder.path().join("20.toml"), more).unwrap();
-    load(folder.path()).expect("nothing is wrong with it")
+    load(folder.path()).expect("valid configuration")
 }
 
-fn words(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
-    problems.expect_err("something is wrong").iter().map(ToString::to_string).collect()
+fn messages(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
+    problems.expect_err("expected problems").iter().map(ToString::to_string).collect()
 }
 
 #[test]
-fn the_instance_says_who_the_host_is() {
+fn host_identity_comes_from_instance_metadata() {
     let settings = with(&instance("10.0.0.7"), "").unwrap();
     assert_eq!(settings.agent.host.as_str(), "i-0abc");
     assert_eq!(settings.agent.advertise, address("10.0.0.7:7400"));
@@ -65,7 +65,7 @@ fn the_instance_says_who_the_host_is() {
     let ec2 = Ec2 { tags, address: AddressKind::PrivateIpv4, port: 7400, region: None, poll };
     assert_eq!(settings.inventory, Inventory::Ec2(ec2));
     let web = &settings.services[&"web".parse().unwrap()];
-    assert_eq!(web.address, address("10.0.0.7:8080"), "where requests reach it");
+    assert_eq!(web.address, address("10.0.0.7:8080"), "the service uses the instance's address");
     let Some(Balancer::Aws { groups }) = &web.balancer else { panic!("{web:?}") };
     let [first, second] = &groups[..] else { panic!("{groups:?}") };
     let TargetGroup { region, name, port, .. } = first;
@@ -74,40 +74,40 @@ fn the_instance_says_who_the_host_is() {
 }
 
 #[test]
-fn what_the_files_say_stands_before_what_the_instance_says() {
+fn files_override_instance_metadata() {
     let more = "agent = { host = \"h9\", advertise = \"10.9.9.9:9\", zone = \"z\" }\ninventory.port = 7500\n";
-    let Loaded::Whole(settings) = loaded(more) else { panic!("nothing is left to ask") };
+    let Loaded::Whole(settings) = loaded(more) else { panic!("expected complete settings") };
     assert_eq!(settings.agent.host.as_str(), "h9");
     assert_eq!(settings.agent.advertise, address("10.9.9.9:9"));
     assert_eq!(settings.agent.zone.as_deref(), Some("z"));
     let settings = with(&instance("10.0.0.7"), "inventory.port = 7500").unwrap();
-    assert_eq!(settings.agent.advertise, address("10.0.0.7:7500"), "where the others look for it");
+    assert_eq!(settings.agent.advertise, address("10.0.0.7:7500"), "the inventory's port is advertised");
 }
 
 #[test]
-fn what_is_left_to_the_instance_is_named() {
+fn partial_config_lists_keys_needing_metadata() {
     let Loaded::Partial(partial) = loaded("agent.zone = \"z\"\ninventory.address = \"ipv6\"\n") else {
-        panic!("the host is not known")
+        panic!("expected partial settings")
     };
     assert_eq!(partial.keys, ["agent.host", "agent.advertise"]);
     assert_eq!(partial.address, AddressKind::Ipv6);
     assert_eq!(partial.with(&instance("fd00::7")).unwrap().agent.advertise, address("[fd00::7]:7400"));
     let sources = [("10.toml".to_owned(), EC2.to_owned())];
     assert_eq!(
-        words(parse("/etc/d", &sources)),
+        messages(parse("/etc/d", &sources)),
         [
             "10.toml: agent.listen: is not an address that other hosts can reach; set agent.advertise to one",
             "10.toml: agent.host: is required"
         ],
-        "without an instance to ask"
+        "without instance metadata"
     );
 }
 
 #[test]
-fn an_instance_off_loopback_needs_the_switch() {
+fn plaintext_off_loopback_requires_insecure() {
     let more = "transport.insecure = false\nagent.listen = \"127.0.0.7:7400\"\n";
-    with(&instance("127.0.0.7"), more).expect("all of it is loopback");
-    let found = words(with(&instance("10.0.0.7"), more));
+    with(&instance("127.0.0.7"), more).expect("loopback needs no TLS");
+    let found = messages(with(&instance("10.0.0.7"), more));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("10.toml: agent.advertise: must be a loopback address"), "{found:?}");
 }
@@ -116,7 +116,7 @@ fn an_instance_off_loopback_needs_the_switch() {
 fn keys_of_the_other_kind_are_refused() {
     let more = "inventory.hosts = []\nservice.web.balancer.url = \"http://127.0.0.1:1\"\n";
     assert_eq!(
-        words(with(&instance("10.0.0.7"), more)),
+        messages(with(&instance("10.0.0.7"), more)),
         [
             "20.toml: inventory.hosts: applies only to kind = \"static\"",
             "20.toml: service.web.balancer.url: applies only to kind = \"local\""
@@ -145,7 +145,7 @@ fn tags_and_target_groups_are_checked() {
     "#;
     let groups = "20.toml: service.web.balancer.target_groups";
     assert_eq!(
-        words(with(&instance("10.0.0.7"), more)),
+        messages(with(&instance("10.0.0.7"), more)),
         [
             "20.toml: inventory.tags.a: must be a quoted string, not a whole number; use a list for several values".into(),
             "20.toml: inventory.tags.b: \"x*\" contains an EC2 wildcard; list the exact values".into(),
@@ -160,11 +160,11 @@ fn tags_and_target_groups_are_checked() {
 }
 
 #[test]
-fn no_tags_at_all_would_be_everybody() {
+fn empty_tag_filter_is_rejected() {
     let text = EC2.replacen("{ \"deployinator:cluster\" = \"prod\", role = [\"web\", \"job\"] }", "{}", 1);
     let sources = [("10.toml".to_owned(), text)];
     assert_eq!(
-        words(parse_with("/etc/d", &sources, Some(&instance("10.0.0.7")))),
+        messages(parse_with("/etc/d", &sources, Some(&instance("10.0.0.7")))),
         [
             "10.toml: inventory.tags: must name at least one tag, or the fleet would include every instance in the account"
         ]

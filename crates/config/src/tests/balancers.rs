@@ -11,7 +11,7 @@ fn api(lines: &str) -> Service {
 }
 
 #[test]
-fn the_responder_listens_at_the_address_of_its_service_by_default() {
+fn responder_defaults_to_service_address() {
     let expected = CheckBalancer {
         listen: address("127.0.0.9:8999"),
         interval: Duration::from_secs(2),

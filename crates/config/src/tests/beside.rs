@@ -10,7 +10,7 @@ fn read(lines: &str) -> Result<Option<u16>, String> {
 }
 
 #[test]
-fn it_needs_a_balancer_and_ports_of_its_own() {
+fn beside_requires_balancer_and_free_ports() {
     assert_eq!(read(&format!("beside = 8999\n{BALANCER}")), Ok(Some(8999)));
     let arn = "arn:aws:elasticloadbalancing:eu-west-1:123456789012:targetgroup/web/0123456789abcdef";
     let group = format!("balancer = {{ kind = 'aws', target_groups = [{{ arn = '{arn}', port = 80 }}] }}");

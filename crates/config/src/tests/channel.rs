@@ -9,7 +9,7 @@ fn with(more: &str) -> Result<Settings, Vec<Problem>> {
 }
 
 #[test]
-fn a_channel_is_read_and_looked_at_every_ten_seconds() {
+fn channel_poll_defaults_to_ten_seconds() {
     let settings = with(r#"service.web.channel.url = "s3://releases/web?region=eu-west-1""#).unwrap();
     let channel = settings.services[&"web".parse().unwrap()].channel.clone().unwrap();
     assert_eq!(channel.url.to_string(), "s3://releases/web?region=eu-west-1");
@@ -23,7 +23,7 @@ fn a_channel_is_read_and_looked_at_every_ten_seconds() {
 }
 
 #[test]
-fn what_a_channel_says_is_checked() {
+fn invalid_channel_is_rejected() {
     let long = format!("https://h/{}", "a".repeat(512));
     for (more, expected) in [
         ("service.web.channel = {}".to_owned(), "service.web.channel.url: is required"),

@@ -130,7 +130,7 @@ fn an_alarms_url_may_end_in_the_query_path() {
 }
 
 #[test]
-fn a_lasting_within_the_usual_delay_of_metrics_gets_a_warning() {
+fn short_lasting_on_metrics_alarm_warns() {
     let text = "alarm = [
         { name = 'short', prometheus = 'http://p', query = 'up', lasting = '30s' },
         { name = 'default', prometheus = 'http://p', query = 'up' },

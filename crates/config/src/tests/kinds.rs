@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_a_service_says_is_checked() {
+fn invalid_service_keys_are_reported() {
     check(
         r#"
         [service."bad name"]
@@ -45,7 +45,7 @@ fn what_a_service_says_is_checked() {
 }
 
 #[test]
-fn what_a_probe_says_is_checked() {
+fn invalid_probe_keys_are_reported() {
     check(
         r#"
         [service.a]
@@ -107,7 +107,7 @@ fn what_a_probe_says_is_checked() {
 }
 
 #[test]
-fn a_balancers_address_is_taken_in_every_usual_form() {
+fn balancer_url_must_be_http_host_and_port() {
     for url in ["http://127.0.0.1:80", "http://[::1]:80/", "http://localhost:80"] {
         check(&format!("[service.api]\nport = 9\nbalancer = {{ kind = 'local', url = {url:?} }}"), "");
     }
@@ -122,7 +122,7 @@ fn a_balancers_address_is_taken_in_every_usual_form() {
 }
 
 #[test]
-fn what_only_nix_knows_is_only_for_nix() {
+fn nix_store_keys_are_validated() {
     check(
         r#"
         [store]
@@ -153,7 +153,7 @@ fn what_only_nix_knows_is_only_for_nix() {
 }
 
 #[test]
-fn a_store_of_nix_is_read() {
+fn nix_store_settings_are_parsed() {
     let text = r#"
         [store]
         kind = "nix"

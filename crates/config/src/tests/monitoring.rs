@@ -30,7 +30,7 @@ fn metrics_need_a_port_of_their_own() {
 }
 
 #[test]
-fn a_secret_in_the_configuration_is_refused_without_being_quoted() {
+fn secret_in_the_configuration_is_refused_without_being_quoted() {
     check(
         "notify.a = { url_file = 'https://chat.example/T0', format = 'webhook', secret = 'hunter2' }",
         r#"20.toml: notify.a.url_file: must be an absolute path; it names the file that contains the URL

@@ -42,14 +42,14 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     of_balancers(&problems);
 
     let insecure = format!("transport.insecure = true\n{more}");
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("it is allowed");
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("insecure allows plaintext");
     assert!(settings.transport.insecure);
     let web = &settings.services[&"web".parse().unwrap()];
-    assert_eq!(web.address, address("10.0.0.1:8080"), "an unspecified address is no service's");
+    assert_eq!(web.address, address("10.0.0.1:8080"), "a service must not inherit 0.0.0.0");
 }
 
 #[test]
-fn an_address_that_nobody_can_reach_is_not_advertised() {
+fn unspecified_address_cannot_be_advertised() {
     check(
         r#"
         transport.insecure = true
@@ -63,7 +63,7 @@ fn an_address_that_nobody_can_reach_is_not_advertised() {
 }
 
 #[test]
-fn every_host_and_address_is_listed_once_and_this_host_as_it_is() {
+fn inventory_rejects_duplicates_and_mismatches() {
     check(
         r#"
         inventory.hosts = [
@@ -90,7 +90,7 @@ fn every_host_and_address_is_listed_once_and_this_host_as_it_is() {
 }
 
 #[test]
-fn this_host_must_be_listed_and_an_own_entry_twice_is_one_too_many() {
+fn inventory_must_list_this_host_once() {
     check("agent.host = \"h9\"", "10.toml: inventory.hosts: must list this host, h9 at 127.0.0.1:7400");
     check(
         "inventory.hosts = []\ncluster.bootstrap_expect = 1",
@@ -105,7 +105,7 @@ fn this_host_must_be_listed_and_an_own_entry_twice_is_one_too_many() {
 }
 
 #[test]
-fn a_cluster_that_could_not_form_is_a_problem() {
+fn bootstrap_expect_cannot_exceed_inventory() {
     check(
         "cluster.bootstrap_expect = 3",
         "20.toml: cluster.bootstrap_expect: must be 1 to 2: a cluster cannot form with more hosts than inventory.hosts lists",
@@ -152,7 +152,7 @@ fn a_port_belongs_to_one_service() {
 }
 
 #[test]
-fn so_does_each_port_of_an_instance() {
+fn instance_ports_must_not_collide() {
     check("service.web.instances = 3\n[service.job]\nport = 8083\n", "");
     check(
         r#"
@@ -188,10 +188,10 @@ fn so_does_each_port_of_an_instance() {
 }
 
 #[test]
-fn services_wait_for_others_of_their_host_and_not_in_a_circle() {
+fn dependencies_must_be_local_and_acyclic() {
     let more = "service.web.after = [\"db\", \"cache\"]\nservice.web.after_limit = \"5s\"\n\
                 [service.db]\nport = 1\nafter = [\"cache\"]\n[service.cache]\nport = 2\n";
-    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("that is an order");
+    let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).expect("acyclic dependencies");
     let service = |name: &str| &settings.services[&name.parse().unwrap()];
     assert_eq!(service("web").after, ["cache", "db"].map(|name| name.parse().unwrap()).into());
     let limits = (service("web").after_limit, service("db").after_limit);

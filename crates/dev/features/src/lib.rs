@@ -1,4 +1,4 @@
-//! Has no code. Its manifest asks for every feature that some build of the workspace gives a dependency.
+//! An empty crate whose manifest enables every dependency feature that any workspace build uses.
 //!
-//! A cargo command that selects this crate, by `--workspace` or `-p features`, shares its compiled dependencies with all other such commands.
-//! The step `features` of `cargo verify` keeps the list complete. Installed programs are built without it: see `packaging`.
+//! All Cargo commands that select it, with `--workspace` or `-p features`, share their compiled dependencies. The
+//! `features` step of `cargo verify` keeps the list complete. Installed programs are built without it: see `packaging`.

@@ -1,4 +1,4 @@
-//! The step `aws`. It compiles the clients of AWS: minutes and 9 GB of memory, once.
+//! The `aws` step. The first build of the AWS SDK takes minutes and 9 GB of memory.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: builds the agent, the command line, the demo's service and the benchmarks, and becomes the last.
+//! `cargo xtask bench`: builds the agent, the CLI and the demo service, and runs the benchmarks.
 
 use std::{
     ffi::OsString,
@@ -15,7 +15,7 @@ const BENCH: &str = "deployinator-bench";
 /// The packages whose binaries are needed.
 const PACKAGES: [&str; 5] = ["agent", "bench", "cli", "demo", "supervisor"];
 
-/// Builds what is measured, as it is released, and becomes the measurement; returns only when that does not work.
+/// Builds the binaries and execs the benchmark. Returns only on failure.
 pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<ExitCode> {
     eprintln!("cargo xtask bench: building; the first time takes minutes");
     let profile = if debug { "dev" } else { build::DIST };

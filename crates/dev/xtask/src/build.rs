@@ -1,4 +1,4 @@
-//! Builds binaries of ours, and says where they are.
+//! Builds workspace binaries and locates them.
 
 use std::{
     path::PathBuf,
@@ -10,8 +10,7 @@ use serde::Deserialize;
 
 use crate::shell::{Shell, describe};
 
-/// Builds all binaries of these packages, and says where the one of this name is; nothing when cargo has already said
-/// why it was not built.
+/// Builds all binaries of `packages`, and returns the path of `name`. See [`built`].
 pub(crate) fn executable(
     shell: &Shell,
     packages: &[&str],
@@ -23,9 +22,9 @@ pub(crate) fn executable(
     built(shell, command, name)
 }
 
-/// The profile of packages.
+/// The Cargo profile for release packages.
 pub(crate) const DIST: &str = "dist";
-/// The features of a build with the clients of AWS.
+/// The features that enable the AWS SDK.
 pub(crate) const WITH_AWS: &str = "agent/aws,cli/aws";
 
 /// Builds all binaries of the workspace, as its tests are built, so that nothing is compiled twice.
@@ -33,7 +32,7 @@ pub(crate) fn executable_of_workspace(shell: &Shell, name: &str) -> Result<Optio
     built(shell, shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
 }
 
-/// Runs a build, and says where the binary of this name came out of it; nothing when cargo has already said why it did not.
+/// Runs a build and returns the path of the binary `name`, or `None` if Cargo failed and printed its errors.
 pub(crate) fn built(shell: &Shell, mut command: Command, name: &str) -> Result<Option<PathBuf>> {
     command.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let what = describe(&command);
@@ -42,12 +41,11 @@ pub(crate) fn built(shell: &Shell, mut command: Command, name: &str) -> Result<O
         return Ok(None);
     }
     let binary = find(&String::from_utf8_lossy(&output.stdout), name);
-    ensure!(binary.is_some(), "{what}: no binary named {name} came out of it");
+    ensure!(binary.is_some(), "{what}: produced no binary named {name}");
     Ok(binary)
 }
 
-/// One line of cargo's account of a build. Cargo is asked, because the target directory and the folder in it
-/// depend on settings of the user.
+/// One line of Cargo's JSON output. Binary paths are read from it, because they depend on the user's configuration.
 #[derive(Deserialize)]
 struct Message {
     target: Option<Target>,
@@ -71,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_binary_is_found_where_cargo_says_it_is() {
+    fn binary_path_is_read_from_cargo_output() {
         let messages = r#"
             {"reason":"compiler-artifact","target":{"name":"deployinator-demo"},"executable":null}
             {"reason":"compiler-artifact","target":{"name":"deployinatord"},"executable":"/t/x86/debug/deployinatord"}

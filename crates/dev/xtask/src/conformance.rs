@@ -1,5 +1,6 @@
-//! `cargo xtask conformance`: compares fakeaws with moto, an independent stand-in for AWS. Needs Python with venv and pip, and
-//! moto from where pip gets its packages; what is missing is a failure, never a skip.
+//! `cargo xtask conformance`: compares fakeaws with moto, an independent AWS mock.
+//!
+//! Needs Python with venv and pip, and a package index. A missing prerequisite fails the check instead of skipping it.
 
 use std::{
     ffi::OsString,
@@ -17,22 +18,21 @@ use crate::{
     verify::StepResult,
 };
 
-/// The binary that compares.
 const BINARY: &str = "deployinator-conformance";
-/// What moto is, with all that it needs: versions and hashes.
+/// Pins moto and its dependencies by version and hash.
 const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 
-/// Sees to moto, builds what compares, and becomes it; returns only when that does not work.
+/// Installs moto, then builds and execs the comparison. Returns only on failure.
 pub(crate) fn conformance(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
     let Some(mut command) = command(shell)? else { return Ok(ExitCode::FAILURE) };
     let error = command.args(args).exec();
     Err(error).with_context(|| format!("run {}", describe(&command)))
 }
 
-/// The same as a check.
+/// Runs the comparison as a step of `cargo verify`.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(command) = command(shell)? else {
-        return Ok(StepResult::Failed { report: "cargo said above why it was not built".to_owned() });
+        return Ok(StepResult::Failed { report: "the build failed; see above".to_owned() });
     };
     let ran = shell.run(command)?;
     if !ran.succeeded {
@@ -41,12 +41,12 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     Ok(StepResult::Passed { notes: ran.output.lines().last().map(str::to_owned).into_iter().collect() })
 }
 
-/// Sees to Python.
+/// Installs Python if it is missing.
 pub(crate) fn prepare(shell: &Shell) -> Result<()> {
     python::prepare(shell, "conformance")
 }
 
-/// What compares; nothing when cargo has already said why it was not built.
+/// Returns the comparison command, or `None` if the build failed.
 fn command(shell: &Shell) -> Result<Option<Command>> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     let python = python::environment(shell, REQUIREMENTS, &target.join("conformance/moto"))?;
@@ -59,7 +59,7 @@ fn command(shell: &Shell) -> Result<Option<Command>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn everything_that_is_installed_has_a_version_and_a_hash() {
+    fn requirements_are_pinned_by_version_and_hash() {
         let text = include_str!("../../fakeaws/conformance/requirements.txt");
         let packages: Vec<&str> = text.split_inclusive("\n").filter(|line| !line.starts_with(' ')).collect();
         assert!(packages.len() > 10 && packages.iter().all(|line| line.contains("==")), "{packages:?}");

@@ -1,4 +1,4 @@
-//! `cargo demo`: builds the agent, the command line and the demo, and becomes the demo.
+//! `cargo demo`: builds the agent, the CLI and the demo, and runs the demo.
 
 use std::{
     ffi::OsString,
@@ -12,11 +12,11 @@ use crate::{build, shell::Shell};
 
 /// The demo's binary. It expects the agent and the command line beside it.
 const DEMO: &str = "deployinator-demo";
-/// What the demo is given where its agents are to have AWS in them.
+/// The demo flag that requires agents with AWS support.
 const AWS: &str = "--aws";
 const PROGRAMS: [&str; 4] = [DEMO, "deployinator", "deployinatord", "deployinatord-keeper"];
 
-/// Builds what the demo needs and becomes it; returns only when that does not work.
+/// Builds and execs the demo. Returns only on failure.
 pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<ExitCode> {
     // With the whole workspace selected, dependencies get the same features as in `cargo test`, which reuses them.
     let mut command = shell.cargo(["build", "--workspace"]);
@@ -33,7 +33,7 @@ pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<Ex
     let Some(binary) = build::built(shell, command, DEMO)? else {
         return Ok(ExitCode::FAILURE);
     };
-    // The working directory stays the caller's, so that paths among the arguments mean what they say.
+    // Keep the caller's working directory, so that relative paths in the arguments work.
     let error = Command::new(&binary).args(args).exec();
     Err(error).with_context(|| format!("run {}", binary.display()))
 }

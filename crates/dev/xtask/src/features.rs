@@ -1,6 +1,6 @@
 //! Checks that all builds give dependencies the same features.
 //!
-//! Cargo picks features by the packages of one command. Where they differ, it compiles the dependency again, and all that depends on it.
+//! Cargo resolves features per command. If they differ, it rebuilds the dependency and all its dependents.
 
 use std::collections::BTreeSet;
 
@@ -34,12 +34,12 @@ fn differences(smallest: &str, largest: &str) -> Vec<Problem> {
     let is_shared = |name| smallest.iter().any(|(known, _)| *known == name);
     let differing = largest.difference(&smallest).filter(|(name, _)| is_shared(*name));
     let problem = |(name, features): &(&str, &str)| {
-        Problem::of(MANIFEST, format!("some builds give {name} the features {features}: ask for them here"))
+        Problem::of(MANIFEST, format!("some builds give {name} the features {features}: enable them here"))
     };
     differing.map(problem).collect()
 }
 
-/// The crates of others in the output of `cargo tree`, with their features. Ours have a path.
+/// Parses third-party crates and their features from `cargo tree`. Workspace crates are those with a path.
 fn dependencies(tree: &str) -> BTreeSet<(&str, &str)> {
     let crates = tree.lines().filter_map(|line| line.trim_end_matches(" (*)").split_once('|'));
     crates.filter(|(name, _)| !name.contains(" (/")).collect()
@@ -50,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_shared_dependency_with_other_features_is_named() {
+    fn reports_shared_dependency_with_different_features() {
         let smallest = "agent v1 (/r/agent)|\ntime v1|std\nsyn v3|full\nsyn v3|full (*)\n";
         let largest = "agent v1 (/r/agent)|aws\ntime v1|parsing,std (*)\nsyn v3|full\naws-config v1|rt\n";
         let found: Vec<String> = differences(smallest, largest).into_iter().map(|it| it.text).collect();
-        assert_eq!(found, ["some builds give time v1 the features parsing,std: ask for them here"]);
+        assert_eq!(found, ["some builds give time v1 the features parsing,std: enable them here"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask fix`: the writing twin of `cargo verify`.
+//! `cargo xtask fix`: fixes formatting and lints automatically.
 
 use std::process::ExitCode;
 
@@ -9,13 +9,13 @@ use crate::{
     shell::{Shell, describe},
 };
 
-/// Formats the tree, lets clippy mend what it can, and keeps the two lock files in step; changes that are not committed yet are no hindrance.
+/// Runs rustfmt and `clippy --fix`, and syncs the two lock files. Allows uncommitted changes.
 pub(crate) fn fix(shell: &Shell) -> Result<ExitCode> {
     let format = ["fmt", "--all"].as_slice();
-    let mend =
+    let clippy_fix =
         ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"].as_slice();
-    // Formatted again at the end: what clippy writes is not.
-    for args in [format, mend, format] {
+    // Format again at the end, because clippy's fixes are unformatted.
+    for args in [format, clippy_fix, format] {
         let command = shell.cargo(args);
         println!("{}", describe(&command));
         if !shell.run(command)?.succeeded {

@@ -1,4 +1,6 @@
-//! What `cargo install` brings is built from what is tested: `packaging` is a workspace of its own, which has to repeat a few things of this one.
+//! Checks that `cargo install` builds the tested configuration.
+//!
+//! `packaging` is a separate workspace, so it must repeat some settings and the locked versions of this one.
 
 use std::{collections::BTreeSet, fs, process::Command};
 
@@ -12,8 +14,8 @@ use crate::{
 
 const MANIFEST: &str = "packaging/Cargo.toml";
 const LOCK: &str = "packaging/Cargo.lock";
-/// Where the same stands in the manifest of the workspace, and in that of the package.
-const SAME: [(&[&str], &[&str]); 5] = [
+/// Keys that must be equal, as paths in the workspace manifest and in the package manifest.
+const SHARED_KEYS: [(&[&str], &[&str]); 5] = [
     (&["workspace", "package", "version"], &["package", "version"]),
     (&["workspace", "package", "edition"], &["package", "edition"]),
     (&["workspace", "package", "rust-version"], &["package", "rust-version"]),
@@ -21,26 +23,25 @@ const SAME: [(&[&str], &[&str]); 5] = [
     (&["profile", "dist"], &["profile", "dist"]),
 ];
 
-/// Finds what is not the same.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let ran = shell.run(resolve(shell, true))?;
     if !ran.succeeded {
         let text = format!(
-            "does not fit the manifests; `cargo xtask fix` writes it anew\n{}",
+            "does not fit the manifests; `cargo xtask fix` regenerates it\n{}",
             ran.output.trim_end()
         );
         return Ok(StepResult::from_problems(vec![Problem::of(LOCK, text)]));
     }
     let read = |path: &str| -> Result<Table> {
         let text = fs::read_to_string(shell.root().join(path)).with_context(|| format!("read {path}"))?;
-        toml::from_str(&text).with_context(|| format!("understand {path}"))
+        toml::from_str(&text).with_context(|| format!("parse {path}"))
     };
-    let mut problems = manifests(read("Cargo.toml")?, read(MANIFEST)?);
-    problems.extend(locks(&read("Cargo.lock")?, &read(LOCK)?));
+    let mut problems = compare_manifests(read("Cargo.toml")?, read(MANIFEST)?);
+    problems.extend(compare_locks(&read("Cargo.lock")?, &read(LOCK)?));
     Ok(StepResult::from_problems(problems))
 }
 
-/// Writes the lock file anew: the versions of the other one, as far as the package needs them.
+/// Regenerates the package's lock file from the workspace's.
 pub(crate) fn lock(shell: &Shell) -> Result<()> {
     let copied = fs::copy(shell.root().join("Cargo.lock"), shell.root().join(LOCK));
     copied.with_context(|| format!("copy Cargo.lock to {LOCK}"))?;
@@ -51,7 +52,7 @@ pub(crate) fn lock(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-/// Has cargo choose the versions, which drops from the lock file what is not needed.
+/// A command that resolves dependencies, which prunes unused entries from the lock file.
 fn resolve(shell: &Shell, locked: bool) -> Command {
     let mut command = shell.cargo(["tree", "--quiet", "--depth", "0", "--manifest-path", MANIFEST]);
     if locked {
@@ -60,27 +61,27 @@ fn resolve(shell: &Shell, locked: bool) -> Command {
     command
 }
 
-fn manifests(workspace: Table, package: Table) -> Vec<Problem> {
+fn compare_manifests(workspace: Table, package: Table) -> Vec<Problem> {
     let workspace = Value::Table(workspace);
     let package = Value::Table(package);
     let at = |value: &Value, keys: &[&str]| {
         keys.iter().try_fold(value.clone(), |value, key| value.get(*key).cloned())
     };
-    let other = SAME.iter().filter(|(ours, theirs)| at(&workspace, ours) != at(&package, theirs));
+    let mismatched = SHARED_KEYS.iter().filter(|(ours, theirs)| at(&workspace, ours) != at(&package, theirs));
     let problem = |(ours, theirs): &(&[&str], &[&str])| {
-        Problem::of(MANIFEST, format!("{} is not what {} in Cargo.toml is", theirs.join("."), ours.join(".")))
+        Problem::of(MANIFEST, format!("{} differs from {} in Cargo.toml", theirs.join("."), ours.join(".")))
     };
-    other.map(problem).collect()
+    mismatched.map(problem).collect()
 }
 
-fn locks(workspace: &Table, package: &Table) -> Option<Problem> {
+fn compare_locks(workspace: &Table, package: &Table) -> Option<Problem> {
     let tested = versions(workspace);
     let installed = versions(package);
     // The package itself is in no other lock file.
-    let other = installed.difference(&tested).filter(|name| !name.starts_with("deployinator "));
-    let other: Vec<&str> = other.map(String::as_str).collect();
-    let text = format!("{} not in Cargo.lock; `cargo xtask fix` writes the file anew", other.join(", "));
-    (!other.is_empty()).then(|| Problem::of(LOCK, text))
+    let mismatched = installed.difference(&tested).filter(|name| !name.starts_with("deployinator "));
+    let mismatched: Vec<&str> = mismatched.map(String::as_str).collect();
+    let text = format!("{} not in Cargo.lock; `cargo xtask fix` regenerates the file", mismatched.join(", "));
+    (!mismatched.is_empty()).then(|| Problem::of(LOCK, text))
 }
 
 fn versions(lock: &Table) -> BTreeSet<String> {
@@ -98,19 +99,19 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_named_in_both_places() {
+    fn manifest_mismatch_names_both_keys() {
         let workspace = "[workspace.package]\nversion = \"0.2.0\"\n[profile.release]\nlto = \"fat\"\n";
         let same = "[package]\nversion = \"0.2.0\"\n[profile.release]\nlto = \"fat\"\n";
-        assert!(manifests(table(workspace), table(same)).is_empty());
-        let found = manifests(table(workspace), table(&same.replace("0.2.0", "0.1.0")));
-        let told: Vec<String> = found.iter().map(Problem::to_string).collect();
+        assert!(compare_manifests(table(workspace), table(same)).is_empty());
+        let found = compare_manifests(table(workspace), table(&same.replace("0.2.0", "0.1.0")));
+        let messages: Vec<String> = found.iter().map(Problem::to_string).collect();
         let wanted =
-            "packaging/Cargo.toml: package.version is not what workspace.package.version in Cargo.toml is";
-        assert_eq!(told, [wanted]);
+            "packaging/Cargo.toml: package.version differs from workspace.package.version in Cargo.toml";
+        assert_eq!(messages, [wanted]);
     }
 
     #[test]
-    fn a_version_that_is_not_tested_is_found() {
+    fn untested_dependency_version_is_reported() {
         let lock = |packages: &[(&str, &str)]| {
             let package = |(name, version): &(&str, &str)| {
                 format!("[[package]]\nname = \"{name}\"\nversion = \"{version}\"\n")
@@ -118,8 +119,8 @@ mod tests {
             table(&packages.iter().map(package).collect::<String>())
         };
         let tested = lock(&[("serde", "1.0.1"), ("toml", "1.2.1")]);
-        assert_eq!(locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.1")])), None);
-        let problem = locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")])).unwrap();
+        assert_eq!(compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.1")])), None);
+        let problem = compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")])).unwrap();
         assert!(problem.to_string().contains("serde 1.0.2 not in Cargo.lock"), "{problem}");
     }
 }

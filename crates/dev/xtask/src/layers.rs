@@ -1,7 +1,8 @@
-//! Which crate may depend on which: the arrows of the architecture, as a table.
+//! Checks the dependencies between crates against the architecture.
 //!
-//! Promise: a crate that is not in the table, and an arrow that is not, fail the check, in every kind of
-//! dependency. Absent on purpose: exceptions. A new arrow is a change of the architecture.
+//! Guarantees: an unlisted crate or dependency fails the check, including dev and build dependencies.
+//!
+//! Out of scope: exceptions. A new dependency is a change to the architecture.
 
 #[cfg(test)]
 mod tests;
@@ -14,8 +15,8 @@ use crate::{
     verify::{Problem, StepResult},
 };
 
-/// Every crate of ours, with those of ours that it may use.
-const ARROWS: &[(&str, &[&str])] = &[
+/// Each workspace crate, with the workspace crates that it may depend on.
+const ALLOWED: &[(&str, &[&str])] = &[
     ("model", &[]),
     ("ports", &["model"]),
     ("atomicfile", &[]),
@@ -127,8 +128,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
 ];
 
-/// Their crates that only some of ours may use, by the beginning of the name. So an outside interface that
-/// changes costs us one crate.
+/// Third-party crates, by name prefix, and the only crates that may use them. This contains upstream API changes.
 const CONFINED: &[(&str, &[&str])] = &[
     ("aws-config", &["aws"]),
     ("aws-credential-types", &["aws"]),
@@ -145,20 +145,20 @@ const CONFINED: &[(&str, &[&str])] = &[
     ("tonic", &["agent", "api", "bench", "cli", "demo", "probe", "raft", "tests"]),
 ];
 
-/// Our crates that may use nothing of theirs but this; tests may use more.
+/// Pure crates, and the only third-party crates that they may use outside tests.
 const PURE: [(&str, &[&str]); 1] = [("model", &["serde", "thiserror"])];
 
-/// Their crates that are in no build that does not ask for them, by the beginning of the name: some take the compiler minutes.
-const ASKED_FOR: [&str; 4] = ["aws-config", "aws-sdk-", "aws-sigv4", "aws-smithy-"];
+/// Third-party crates, by name prefix, that must stay out of the default build: some take minutes to compile.
+const OPT_IN: [&str; 4] = ["aws-config", "aws-sdk-", "aws-sigv4", "aws-smithy-"];
 
 /// Checks the workspace against the tables.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let mut problems = problems(&Metadata::of_workspace(shell)?);
-    problems.extend(uninvited(&default_build(shell)?));
+    problems.extend(check_opt_in(&default_build(shell)?));
     Ok(StepResult::from_problems(problems))
 }
 
-/// All crates that a build and its tests compile that ask for no feature, one a line.
+/// Lists the crates of the default build and its tests, one per line.
 fn default_build(shell: &Shell) -> Result<String> {
     let mut command =
         shell.cargo(["tree", "--workspace", "--edges", "all", "--prefix", "none", "--format", "{p}"]);
@@ -166,10 +166,10 @@ fn default_build(shell: &Shell) -> Result<String> {
     shell.read(command)
 }
 
-fn uninvited(tree: &str) -> Option<Problem> {
-    let found = tree.lines().find(|line| ASKED_FOR.iter().any(|name| line.starts_with(name)))?;
+fn check_opt_in(tree: &str) -> Option<Problem> {
+    let found = tree.lines().find(|line| OPT_IN.iter().any(|name| line.starts_with(name)))?;
     let text = format!(
-        "a build that asks for no feature compiles {found}, and with it minutes of other crates: make what needs it \
+        "the default build compiles {found}, which takes minutes: make the dependency \
          optional, as the feature sdk of crates/adapters/aws does"
     );
     Some(Problem::of("Cargo.toml", text))
@@ -179,9 +179,9 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
     let mut problems = Vec::new();
     for package in metadata.members() {
         let manifest = metadata.relative(&package.manifest_path);
-        let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
+        let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == package.name) else {
             let text = format!(
-                "crate {} is not in the layers; decide which crates it may use, and add it to ARROWS in \
+                "crate {} is not in the layers; decide which crates it may use, and add it to ALLOWED in \
                  crates/dev/xtask/src/layers.rs",
                 package.name
             );
@@ -189,29 +189,29 @@ fn problems(metadata: &Metadata) -> Vec<Problem> {
             continue;
         };
         let found =
-            package.dependencies.iter().filter_map(|dependency| refusal(package, dependency, allowed));
+            package.dependencies.iter().filter_map(|dependency| violation(package, dependency, allowed));
         problems.extend(found.map(|text| Problem::of(manifest, text)));
     }
     let is_gone = |name: &str| !metadata.members().any(|package| package.name == name);
-    let gone = ARROWS.iter().filter(|(name, _)| is_gone(name));
+    let gone = ALLOWED.iter().filter(|(name, _)| is_gone(name));
     problems.extend(gone.map(|(name, _)| {
-        Problem::of("crates/dev/xtask/src/layers.rs", format!("crate {name} is gone; take it out of ARROWS"))
+        Problem::of("crates/dev/xtask/src/layers.rs", format!("crate {name} is gone; take it out of ALLOWED"))
     }));
     problems
 }
 
 /// Why `package` may not have this dependency, if so.
-fn refusal(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Option<String> {
+fn violation(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Option<String> {
     let from = &package.name;
     let to = &dependency.name;
     let table = dependency.table();
     if dependency.path.is_some() {
         return (!allowed.contains(&to.as_str())).then(|| {
-            let allowed = if allowed.is_empty() { "none of ours".to_owned() } else { allowed.join(", ") };
+            let allowed = if allowed.is_empty() { "no workspace crate".to_owned() } else { allowed.join(", ") };
             format!(
-                "{from} -> {to} in {table} is not an arrow of the architecture: {from} may use {allowed}. Move the \
-                 code to where the arrow exists; or, if the architecture has changed, change \
-                 ARROWS in crates/dev/xtask/src/layers.rs"
+                "{from} -> {to} in {table} is not allowed: {from} may use {allowed}. Move the \
+                 code to a crate that has this dependency; or, if the architecture has changed, change \
+                 ALLOWED in crates/dev/xtask/src/layers.rs"
             )
         });
     }

@@ -1,9 +1,9 @@
-//! The project's own tools: `cargo verify` runs the checks and writes nothing to the tree, `cargo xtask fix`
-//! is its writing twin, `cargo demo` builds the demo and becomes it, `cargo xtask bench` the benchmarks, `cargo xtask soak` and
-//! `cargo xtask sim` look for bugs for as long as they are given.
+//! Development tasks: checks, the demo, benchmarks, the simulator and packaging. See `cargo xtask --help`.
 //!
-//! Promise: what CI runs is what a developer runs: `cargo test` and `cargo verify` need only Rust; `--landing` and `--all` add what needs more.
-//! Absent on purpose: async and every heavy dependency, because this is compiled before anything else.
+//! Guarantees: CI runs the same commands as a developer. `cargo test` and `cargo verify` need only Rust; `--landing`
+//! and `--all` add steps that need other tools. `cargo verify` never modifies the source tree.
+//!
+//! Out of scope: async and heavy dependencies, because this crate is compiled before everything else.
 
 mod aws;
 mod bench;
@@ -50,7 +50,7 @@ use clap::{Parser, Subcommand};
 
 use crate::shell::Shell;
 
-/// The project's own tools.
+/// Development tasks.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 struct Cli {
@@ -62,22 +62,22 @@ struct Cli {
 enum Task {
     /// Run the checks of a tier, in order; never writes to the tree.
     Verify(verify::Options),
-    /// Format, and let clippy mend what it can.
+    /// Format the code and apply clippy's fixes.
     Fix,
-    /// Play the seeded scenarios of the cluster tests with many seeds; stop at the first that fails.
+    /// Run the seeded cluster tests with many seeds, until one fails.
     Soak(soak::Options),
-    /// Play fleets in virtual time, one for each seed; everything after the options is for the simulator.
+    /// Simulate one fleet per seed, in virtual time.
     #[command(disable_help_flag = true)]
     Sim {
-        /// What the simulator is given.
+        /// Arguments for the simulator.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
-    /// Plant bugs in a copy of what the simulator runs, one at a time, and say how many seeds it took to find each.
+    /// Plant bugs in a copy of `model`, one at a time, and report how many seeds the simulator needs to find each.
     Mutants(mutants::Options),
-    /// Run a fleet of hosts with networks and disks of their own, on real Nix and a cloud that answers as AWS does. Needs root.
+    /// Test a fleet of hosts with separate networks and disks, real Nix and a fake AWS. Needs root.
     Lab(lab::Options),
-    /// Change `model` in one place at a time, and say which changes its own tests do not notice.
+    /// Run mutation tests on `model`, and report the mutants that its unit tests miss.
     Survivors(survivors::Options),
     /// Run the tests that need Nix.
     Nix,
@@ -85,7 +85,7 @@ enum Task {
     Released,
     /// Check the Terraform modules, or apply their example to moto, a stand-in for AWS.
     Terraform(terraform::Options),
-    /// Make a tarball, and on Linux a Debian package, with the clients of AWS in them. Says what it installs for that.
+    /// Build a tarball, and on Linux a Debian package, with AWS support. Installs missing tools.
     Package(package::Options),
     /// Install what some tests and packages need besides Rust.
     Setup(setup::Options),
@@ -95,31 +95,31 @@ enum Task {
         /// Build with optimisation, which takes longer.
         #[arg(long)]
         release: bool,
-        /// What the demo is given.
+        /// Arguments for the demo.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
-    /// Compare fakeaws with moto, an independent stand-in for AWS; everything after the options is for the comparison.
+    /// Compare fakeaws with moto, an independent AWS mock.
     #[command(disable_help_flag = true)]
     Conformance {
-        /// What the comparison is given.
+        /// Arguments for the comparison.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
-    /// Build everything as it is released, and measure it; everything after the options is for the benchmarks.
+    /// Run the benchmarks on a release build.
     #[command(disable_help_flag = true)]
     Bench {
         /// Build without optimisation: to work on the benchmarks themselves.
         #[arg(long)]
         debug: bool,
-        /// What the benchmarks are given.
+        /// Arguments for the benchmarks.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<OsString>,
     },
 }
 
 fn main() -> ExitCode {
-    let done = match Cli::parse().task {
+    let result = match Cli::parse().task {
         Task::Verify(options) => {
             Shell::new(options.verbose).and_then(|shell| verify::verify(&shell, &options))
         }
@@ -143,7 +143,7 @@ fn main() -> ExitCode {
         Task::Demo { release, args } => Shell::new(true).and_then(|shell| demo::demo(&shell, release, &args)),
         Task::Bench { debug, args } => Shell::new(true).and_then(|shell| bench::bench(&shell, debug, &args)),
     };
-    done.unwrap_or_else(|error| {
+    result.unwrap_or_else(|error| {
         eprintln!("xtask: {error:#}");
         ExitCode::FAILURE
     })

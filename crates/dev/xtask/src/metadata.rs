@@ -1,4 +1,4 @@
-//! What `cargo metadata` says about the workspace, as far as the checks need it.
+//! The parts of `cargo metadata` that the checks use.
 
 use std::path::PathBuf;
 
@@ -31,11 +31,11 @@ pub(crate) struct Package {
 pub(crate) struct Dependency {
     pub(crate) name: String,
     pub(crate) kind: Option<Kind>,
-    /// The folder it is in; none when it comes from a registry.
+    /// `None` for a registry dependency.
     pub(crate) path: Option<PathBuf>,
 }
 
-/// Which table a dependency stands in; the normal one has no kind.
+/// The kind of a dependency. Normal dependencies have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
     Build,
 }
 
-/// One thing that a crate is compiled into.
+/// A Cargo target, such as a library, binary or test.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Target {
     pub(crate) kind: Vec<String>,
@@ -58,7 +58,7 @@ impl Metadata {
     pub(crate) fn of_workspace(shell: &Shell) -> Result<Self> {
         let command = shell.cargo(["metadata", "--format-version", "1", "--no-deps"]);
         let what = describe(&command);
-        serde_json::from_str(&shell.read(command)?).with_context(|| format!("read the answer of {what}"))
+        serde_json::from_str(&shell.read(command)?).with_context(|| format!("parse the output of {what}"))
     }
 
     /// The crates of the workspace.
@@ -66,14 +66,14 @@ impl Metadata {
         self.packages.iter()
     }
 
-    /// A path as seen from the root of the workspace.
+    /// Makes a path relative to the workspace root.
     pub(crate) fn relative<'a>(&self, path: &'a std::path::Path) -> &'a std::path::Path {
         path.strip_prefix(&self.workspace_root).unwrap_or(path)
     }
 }
 
 impl Dependency {
-    /// The table it stands in.
+    /// The manifest table that declares the dependency.
     pub(crate) fn table(&self) -> &'static str {
         match self.kind {
             None => "[dependencies]",

@@ -1,7 +1,7 @@
-//! `cargo xtask mutants`: plants bugs in a copy of what the simulator runs, one at a time, and says how many seeds it took to find each.
+//! `cargo xtask mutants`: plants bugs in a copy of `model`, and reports how many seeds it takes to find each.
 //!
-//! Promise: what is shipped has no trace of them. All are built at once, into one copy below the target directory; a variable of the
-//! environment says which one is on, so that a run of all takes seconds and not builds.
+//! The shipped code is never modified. All bugs are compiled into one copy in the target directory, and an environment
+//! variable enables one at a time, so a full run needs only one build.
 
 mod forming;
 mod plant;
@@ -22,22 +22,20 @@ use serde::Deserialize;
 
 use crate::{build, metadata::Metadata, shell::Shell, sim, verify::StepResult};
 
-/// Which bugs there are.
+/// The list of planted bugs.
 const CATALOGUE: &str = "crates/dev/sim/mutants.toml";
-/// Where the machines are.
-const MACHINES: &str = "crates/model/src";
-/// The lock file as it was copied last.
+const MODEL_SOURCES: &str = "crates/model/src";
+/// The workspace's lock file at the time of the last copy.
 const LOCK: &str = "Cargo.lock.copied";
-/// What the copy reads to know which bug is on.
+/// The environment variable that names the enabled bug.
 const SWITCH: &str = "DEPLOYINATOR_PLANTED";
 
-/// What is planted, and how long it is looked for.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Plant only the bugs with this in their name; can be given more than once.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// How many seeds each may take.
+    /// The maximum number of seeds per bug.
     #[arg(long, value_name = "N", default_value_t = SEEDS)]
     seeds: u64,
     /// Write the seeds that find them into the catalogue.
@@ -45,7 +43,7 @@ pub(crate) struct Options {
     write: bool,
 }
 
-/// Within so many seeds each bug is to be found.
+/// Each bug must be found within this many seeds.
 const SEEDS: u64 = 20_000;
 
 #[derive(Debug, Deserialize)]
@@ -54,32 +52,32 @@ struct Catalogue {
     mutant: Vec<Mutant>,
 }
 
-/// A bug.
+/// A planted bug.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Mutant {
     name: String,
-    /// The promise that it breaks, before others.
+    /// The main promise that it breaks.
     promise: String,
     what: String,
-    /// One that is known to find it, and is tried before all others are; none where every order of events is looked at.
+    /// A seed that is known to find it, and is tried first. `None` for exhaustive searches.
     seed: Option<u64>,
-    /// It is looked for with `--basic`.
+    /// Run the simulator with `--basic`.
     #[serde(default)]
     basic: bool,
-    /// It is looked for with `--systems`.
+    /// Run the simulator with `--systems`.
     #[serde(default)]
     systems: bool,
-    /// It is looked for with `--gates`.
+    /// Run the simulator with `--gates`.
     #[serde(default)]
     gates: bool,
-    /// It is looked for with `--advice`.
+    /// Run the simulator with `--advice`.
     #[serde(default)]
     advice: bool,
-    /// It is looked for with `--fast`.
+    /// Run the simulator with `--fast`.
     #[serde(default)]
     fast: bool,
-    /// It is looked for with `--cron`.
+    /// Run the simulator with `--cron`.
     #[serde(default)]
     cron: bool,
     /// The replay of the recorded logs must notice it too.
@@ -88,19 +86,19 @@ struct Mutant {
     edit: Vec<plant::Edit>,
 }
 
-/// How one was found.
+/// How a bug was detected.
 struct Caught {
-    /// After how much: `seed 7`, or `9 events`.
+    /// The search effort, such as `seed 7` or `9 events`.
     after: String,
     promise: String,
     seed: Option<u64>,
-    /// What happened, a line for each event, where that is told without asking.
-    story: String,
+    /// One line per event, if the simulator printed a trace.
+    trace: String,
 }
 
 impl Mutant {
-    /// It is not looked for in seeds, but in every order of what can happen while a cluster forms.
-    fn is_of_forming(&self) -> bool {
+    /// Whether the exhaustive search of cluster formation finds this bug, instead of a seed.
+    fn affects_forming(&self) -> bool {
         self.promise == forming::PROMISE
     }
 }
@@ -108,16 +106,16 @@ impl Mutant {
 /// Plants each bug, and prints the table.
 pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let catalogue = read(shell.root())?;
-    let asked = |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
-    let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| asked(&mutant.name)).collect();
+    let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
+    let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
     ensure!(!wanted.is_empty(), "no bug has {} in its name", options.only.join(" or "));
-    let Some(binary) = built(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
+    let Some(binary) = build_simulator(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
     replay::check(shell, &binary, &wanted)?;
     let found = search(&binary, &wanted, options.seeds)?;
     let table = table(&wanted, &found, options.seeds);
     println!("{table}");
     if !options.only.is_empty() {
-        found.iter().for_each(|(name, caught)| println!("{name}: {}{}", caught.after, caught.story));
+        found.iter().for_each(|(name, caught)| println!("{name}: {}{}", caught.after, caught.trace));
     }
     if options.write {
         let path = shell.root().join(CATALOGUE);
@@ -134,11 +132,11 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// With no bug on no two groups form, whatever happens in whatever order; and every bug of the catalogue is found.
+/// Checks that the unmodified code never forms two clusters, and that every planted bug is found.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let catalogue = read(shell.root())?;
     let wanted: Vec<&Mutant> = catalogue.mutant.iter().collect();
-    let Some(binary) = built(shell, &catalogue)? else {
+    let Some(binary) = build_simulator(shell, &catalogue)? else {
         return Ok(StepResult::Failed { report: "the copy with the planted bugs was not built".to_owned() });
     };
     let mut forming = Command::new(&binary);
@@ -160,10 +158,10 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
 fn read(root: &Path) -> Result<Catalogue> {
     let path = root.join(CATALOGUE);
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-    toml::from_str(&text).with_context(|| format!("understand {}", path.display()))
+    toml::from_str(&text).with_context(|| format!("parse {}", path.display()))
 }
 
-/// The machines' files with all bugs planted, by their path below the repository's root.
+/// Returns the modified source files, keyed by their paths in the repository.
 fn planted(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBuf, String>> {
     let mut edits: BTreeMap<&str, Vec<(&str, &plant::Edit)>> = BTreeMap::new();
     for mutant in &catalogue.mutant {
@@ -173,79 +171,79 @@ fn planted(root: &Path, catalogue: &Catalogue) -> Result<BTreeMap<PathBuf, Strin
     }
     let mut files = BTreeMap::new();
     for (file, edits) in edits {
-        let path = Path::new(MACHINES).join(file);
+        let path = Path::new(MODEL_SOURCES).join(file);
         let full = root.join(&path);
         let text = fs::read_to_string(&full).with_context(|| format!("read {}", full.display()))?;
         files.insert(path, plant::plant(&text, &edits).with_context(|| format!("plant in {file}"))?);
     }
-    let lib = Path::new(MACHINES).join("lib.rs");
+    let lib = Path::new(MODEL_SOURCES).join("lib.rs");
     let text = fs::read_to_string(root.join(&lib)).with_context(|| format!("read {}", lib.display()))?;
     files.insert(lib, format!("{text}\npub mod planted;\n"));
-    files.insert(Path::new(MACHINES).join("planted.rs"), plant::switch(SWITCH));
+    files.insert(Path::new(MODEL_SOURCES).join("planted.rs"), plant::switch(SWITCH));
     Ok(files)
 }
 
-/// Builds the copy, and says where its simulator is.
-fn built(shell: &Shell, catalogue: &Catalogue) -> Result<Option<PathBuf>> {
+/// Builds the copy, and returns the path of its simulator.
+fn build_simulator(shell: &Shell, catalogue: &Catalogue) -> Result<Option<PathBuf>> {
     let target = Metadata::of_workspace(shell)?.target_directory.join("mutants");
     let source = target.join("source");
     copy(shell.root(), &source, &planted(shell.root(), catalogue)?)?;
     let mut command = shell.cargo(["build", "--quiet", "--profile", "sim", "-p", "sim"]);
-    // What a bug leaves unused is nobody's concern.
+    // Planted bugs may leave code unused.
     command.current_dir(&source).env("CARGO_TARGET_DIR", target.join("build")).env("RUSTFLAGS", "-Awarnings");
     build::built(shell, command, sim::SIM)
 }
 
-/// A workspace of the machines and the simulator alone. What has not changed is not written, so that it is not built again.
+/// Writes a workspace with only `model` and the simulator. Skips unchanged files, to avoid rebuilds.
 fn copy(root: &Path, to: &Path, planted: &BTreeMap<PathBuf, String>) -> Result<()> {
     let mut files = BTreeMap::from([("Cargo.toml".into(), manifest(root)?)]);
     let lock = fs::read_to_string(root.join("Cargo.lock")).context("read Cargo.lock")?;
-    // Cargo takes out of it what the copy does not need: it is written again when ours has changed, and not before.
+    // Cargo prunes the copied lock file, so replace it only when the original has changed.
     if fs::read_to_string(to.join(LOCK)).ok().as_ref() != Some(&lock) {
         files.insert("Cargo.lock".into(), lock.clone());
         files.insert(LOCK.into(), lock);
     }
     for folder in ["crates/model", "crates/dev/sim"] {
-        gather(root, Path::new(folder), &mut files)?;
+        read_sources(root, Path::new(folder), &mut files)?;
     }
     files.extend(planted.clone());
-    let mut there = BTreeMap::new();
+    let mut existing = BTreeMap::new();
     if to.join("crates").exists() {
-        gather(to, Path::new("crates"), &mut there)?;
+        read_sources(to, Path::new("crates"), &mut existing)?;
     }
-    for gone in there.keys().filter(|path| !files.contains_key(*path)) {
-        fs::remove_file(to.join(gone)).with_context(|| format!("remove {}", gone.display()))?;
+    for stale in existing.keys().filter(|path| !files.contains_key(*path)) {
+        fs::remove_file(to.join(stale)).with_context(|| format!("remove {}", stale.display()))?;
     }
     for (path, text) in files {
         let path = to.join(path);
-        if fs::read_to_string(&path).is_ok_and(|there| there == text) {
+        if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
             continue;
         }
         let folder = path.parent().unwrap_or(to);
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
     }
     Ok(())
 }
 
-/// The workspace's own manifest, with less in it.
+/// The workspace manifest, reduced to those two crates.
 fn manifest(root: &Path) -> Result<String> {
     let text = fs::read_to_string(root.join("Cargo.toml")).context("read Cargo.toml")?;
-    let mut manifest: toml::Table = toml::from_str(&text).context("understand Cargo.toml")?;
+    let mut manifest: toml::Table = toml::from_str(&text).context("parse Cargo.toml")?;
     manifest.remove("patch");
     let workspace = manifest.get_mut("workspace").and_then(toml::Value::as_table_mut);
     let members = ["crates/model", "crates/dev/sim"].map(toml::Value::from).to_vec();
-    workspace.context("Cargo.toml is of no workspace")?.insert("members".to_owned(), members.into());
+    workspace.context("Cargo.toml has no [workspace]")?.insert("members".to_owned(), members.into());
     toml::to_string(&manifest).context("write a Cargo.toml")
 }
 
-fn gather(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, String>) -> Result<()> {
+fn read_sources(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, String>) -> Result<()> {
     let full = root.join(folder);
     for entry in fs::read_dir(&full).with_context(|| format!("read {}", full.display()))? {
         let entry = entry.with_context(|| format!("read {}", full.display()))?;
         let path = folder.join(entry.file_name());
-        if entry.file_type().with_context(|| format!("look at {}", path.display()))?.is_dir() {
-            gather(root, &path, files)?;
+        if entry.file_type().with_context(|| format!("stat {}", path.display()))?.is_dir() {
+            read_sources(root, &path, files)?;
         } else if path.extension().is_some_and(|extension| extension == "rs" || extension == "toml") {
             let text = fs::read_to_string(entry.path());
             files.insert(path, text.with_context(|| format!("read {}", entry.path().display()))?);
@@ -254,19 +252,19 @@ fn gather(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, String>) -> 
     Ok(())
 }
 
-/// Looks for each. What finds something by the same seed with none on has found another bug, or none.
+/// Searches for each bug. A failure counts only if the same run passes with the bug disabled.
 fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<String, Caught>> {
     let mut found = BTreeMap::new();
     for (number, mutant) in wanted.iter().enumerate() {
         let began = Instant::now();
-        let caught = match mutant.is_of_forming() {
+        let caught = match mutant.affects_forming() {
             true => forming::run(binary, &mutant.name)?,
             false => seeds::search(binary, mutant, seeds)?,
         };
-        let how = caught.as_ref().map_or("NOT caught", |caught| &caught.after);
-        let of = wanted.len();
+        let outcome = caught.as_ref().map_or("NOT caught", |caught| &caught.after);
+        let total = wanted.len();
         let took = began.elapsed().as_secs_f32();
-        eprintln!("mutants: {} of {of}, {}: {how}, {took:.1} s", number + 1, mutant.name);
+        eprintln!("mutants: {} of {total}, {}: {outcome}, {took:.1} s", number + 1, mutant.name);
         if let Some(caught) = caught {
             found.insert(mutant.name.clone(), caught);
         }
@@ -288,7 +286,7 @@ fn table(wanted: &[&Mutant], found: &BTreeMap<String, Caught>, seeds: u64) -> St
             Some(Caught { after, promise: by, .. }) => {
                 format!("| `{name}`: {what} | {promise} | {by} | {after} | caught |")
             }
-            None if mutant.is_of_forming() => {
+            None if mutant.affects_forming() => {
                 format!("| `{name}`: {what} | {promise} | | | **not caught** |")
             }
             None => format!("| `{name}`: {what} | {promise} | | {seeds} seeds | **not caught** |"),
@@ -324,18 +322,18 @@ mod tests {
     }
 
     #[test]
-    fn every_bug_of_the_catalogue_has_its_place() {
+    fn all_catalogued_bugs_can_be_planted() {
         let catalogue = read(&root()).unwrap();
         planted(&root(), &catalogue).unwrap();
         let mut names: Vec<_> = catalogue.mutant.iter().map(|mutant| &mutant.name).collect();
         assert!(names.len() >= 30, "{}", names.len());
         names.sort();
         names.dedup();
-        assert_eq!(names.len(), catalogue.mutant.len(), "two have one name");
+        assert_eq!(names.len(), catalogue.mutant.len(), "duplicate bug name");
     }
 
     #[test]
-    fn a_seed_takes_the_place_of_the_one_before_and_others_stay() {
+    fn with_seeds_replaces_only_given_seeds() {
         let text = "name = \"a\"\nwhat = \"x\"\nseed = 1\n\nname = \"b\"\nwhat = \"y\"\nseed = 2\n\nname = \"c\"\nwhat = \"z\"\n";
         let written = with_seeds(text, &BTreeMap::from([("a", 7), ("c", 8)]));
         let expected = text.replace("seed = 1", "seed = 7").replace("\"z\"\n", "\"z\"\nseed = 8\n");

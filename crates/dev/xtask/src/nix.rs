@@ -1,4 +1,4 @@
-//! `cargo xtask nix`: the tests that run Nix itself. They need neither root nor a network, and a machine without Nix is no reason to skip them.
+//! `cargo xtask nix`: runs the tests that use real Nix. They need neither root nor a network, and fail without Nix.
 
 use std::process::ExitCode;
 
@@ -11,10 +11,9 @@ use crate::{
     verify::{Run, StepResult},
 };
 
-/// The tests, by the names of their binaries: of the crate, and of agents with it.
+/// The test targets: `real` tests single crates, and `nix` tests whole agents.
 const TESTS: [&str; 4] = ["--test", "real", "--test", "nix"];
 
-/// Runs them.
 pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
     let missing = setup::missing(&["nix", "nix-store", "nix-build", "nix-daemon", "mix", "dialyzer"]);
     if !missing.is_empty() {
@@ -26,7 +25,7 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
     Ok(check(shell, &Run::WHOLE)?.print())
 }
 
-/// The same as a step of `cargo verify`.
+/// Runs the tests as a step of `cargo verify`.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     let mut build = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     build.args(TESTS);

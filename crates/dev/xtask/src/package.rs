@@ -1,11 +1,11 @@
-//! `cargo xtask package`: makes what hosts install: a `.deb`, and a tarball for other distributions, with checksums and a list of what they are built from.
+//! `cargo xtask package`: builds a `.deb` and a tarball, with checksums and a bill of materials.
 //!
-//! Promise: both hold the same files, and the programs run with AWS, on every system whose glibc is not older than [`glibc::OLDEST`]. What this needs
-//! besides Rust it installs, and names.
+//! Guarantees: both contain the same files, support AWS, and run with glibc [`glibc::OLDEST`] or later. Missing build
+//! tools are installed and reported.
 //!
 //! A Mac makes only tarballs: those for Linux, and that of the command line for macOS.
 //!
-//! Absent on purpose: signatures and a repository of packages. Both belong to whoever publishes them.
+//! Out of scope: signatures and a package repository, which are up to the publisher.
 
 mod built;
 mod contents;
@@ -34,21 +34,20 @@ use crate::{
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// The package with all programs: a workspace of its own.
 const MANIFEST: &str = "packaging/Cargo.toml";
-/// What of it hosts get: AWS, and no demo.
+/// Hosts get AWS support, but not the demo.
 const FEATURES: [&str; 3] = ["--no-default-features", "--features", "aws"];
 /// Whether this machine can run the agent, and has Debian's tools.
 const IS_ON_LINUX: bool = cfg!(target_os = "linux");
 
-/// What is packaged.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Target triple. A target for macOS has only the command line, and needs a Mac. Arm and macOS are untried.
     #[arg(long, value_name = "TRIPLE", default_value = TARGET)]
     target: String,
-    /// Package what `cargo verify` builds: without AWS, not optimised, and only for systems that are not older than this one.
+    /// Package the debug build, which lacks AWS support and may not run on older systems.
     #[arg(long, conflicts_with = "target")]
     quick: bool,
-    /// Then install the package in a Debian of its own, upgrade it under load, and remove it. Needs root.
+    /// Then install the package in a Debian container, upgrade it under load, and remove it. Needs root.
     #[arg(long = "try")]
     trial: bool,
 }
@@ -66,9 +65,9 @@ pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
     }
     let metadata = Metadata::of_workspace(shell)?;
     let built = match options.quick {
-        true => built::quickly(shell, &metadata.target_directory)?,
+        true => built::debug(shell, &metadata.target_directory)?,
         false if is_for_macos => built::for_macos(shell, &metadata.target_directory, &options.target)?,
-        false => built::for_all(shell, &metadata.target_directory, &options.target)?,
+        false => built::for_linux(shell, &metadata.target_directory, &options.target)?,
     };
     let Some(built) = built else { return Ok(ExitCode::FAILURE) };
     let agent = metadata.members().find(|package| package.name == "agent").context("find the agent")?;
@@ -80,28 +79,28 @@ pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
     }
 }
 
-/// Sees to what [`check`] needs.
+/// Installs the prerequisites of [`check`].
 pub(crate) fn prepare() -> Result<()> {
     trial::prepare()
 }
 
-/// Tries the package as a check of `cargo verify`: with the programs that the other checks build.
+/// Tests the package as a step of `cargo verify`, reusing the debug build.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     println!();
     let options = Options { target: TARGET.to_owned(), quick: true, trial: true };
     Ok(match package(shell, &options)? == ExitCode::SUCCESS {
         true => StepResult::Passed { notes: Vec::new() },
-        false => StepResult::Failed { report: "what was expected is above".to_owned() },
+        false => StepResult::Failed { report: "see the output above".to_owned() },
     })
 }
 
-/// When the commit was made, in seconds. All files get this date, so that the same commit makes the same packages.
+/// The commit's Unix time. All files get this timestamp, so that packages are reproducible.
 fn date(shell: &Shell) -> Result<String> {
     let mut git = Command::new("git");
     git.args(["log", "-1", "--format=%ct"]).current_dir(shell.root());
     let output = git.output().with_context(|| format!("start {}", describe(&git)))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}", describe(&git), said.trim_end());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}", describe(&git), stderr.trim_end());
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -114,7 +113,7 @@ struct Packages<'s> {
 }
 
 impl Packages<'_> {
-    /// Makes all of them in a folder. Of its earlier content, only this version's packages for other platforms stay.
+    /// Writes all packages to `folder`, and removes its other files except this version's packages for other platforms.
     fn make(&self, folder: &Path) -> Result<()> {
         contents::gather(self.shell.root(), &self.built)?;
         let version = &self.version;
@@ -128,7 +127,7 @@ impl Packages<'_> {
         output::tarball(&self.built.packaged(), &top, date, &tarball)?;
         if IS_ON_LINUX {
             self.deb(
-                &folder.join(format!("deployinator_{version}_{}.deb", built::of_debian(processor))),
+                &folder.join(format!("deployinator_{version}_{}.deb", built::debian_architecture(processor))),
                 None,
             )?;
             self.components(folder)?;
@@ -145,7 +144,7 @@ impl Packages<'_> {
             Some(triple) => command.args(["--target", triple]),
             None => command.args(["--strip", "--fast"]),
         };
-        // Of two commits with one version the later one is the newer package.
+        // Within one version, a later commit must produce a newer package.
         command.args(["--deb-revision", revision.unwrap_or(&self.date)]);
         self.run(command)
     }
@@ -164,7 +163,7 @@ impl Packages<'_> {
         command.args(FEATURES).args(["--target", triple]);
         command.args(["--manifest-path", MANIFEST, "--override-filename", &name]);
         self.run(command)?;
-        // It writes beside the manifest, and nowhere else.
+        // cargo-cyclonedx always writes next to the manifest.
         let written = self.shell.root().join(format!("packaging/{name}.json"));
         fs::copy(&written, list).with_context(|| format!("copy {}", written.display()))?;
         fs::remove_file(&written).with_context(|| format!("remove {}", written.display()))
@@ -172,7 +171,7 @@ impl Packages<'_> {
 
     fn run(&self, mut command: Command) -> Result<()> {
         command.current_dir(self.shell.root()).env("SOURCE_DATE_EPOCH", &self.date);
-        // The package is another workspace, but what was built is in the folder of this one.
+        // `packaging` is a separate workspace, but shares this one's target directory.
         command.env("CARGO_TARGET_DIR", &self.built.target_directory);
         let what = describe(&command);
         let ran = self.shell.run(command)?;

@@ -1,4 +1,4 @@
-//! The step `proxies`: rollouts under load behind real HAProxy, Caddy and nginx. The tests find these programs on the path.
+//! The `proxies` step: rollouts under load behind real HAProxy, Caddy and nginx, which the tests find in `PATH`.
 
 use std::{
     env,
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn caddy_versions_are_compared_as_numbers() {
-        assert!(Some(OLDEST_CADDY) < version("v2.11.2 h1:abc=\n"));
+        assert!(version("v2.11.2 h1:abc=\n") > Some(OLDEST_CADDY));
         assert_eq!(version("2.6.2\n"), Some((2, 6)));
         assert_eq!(version("(devel)\n"), None);
     }

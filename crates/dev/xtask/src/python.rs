@@ -13,19 +13,18 @@ use crate::{
     shell::Shell,
 };
 
-/// Python, as it is called, unless the environment says otherwise.
+/// The default interpreter. `$PYTHON` overrides it.
 const PYTHON: &str = "python3";
 
-/// Sees to Python: to the one that the environment names, or to that of the system, which is installed with the other needs of `part` where it is
-/// missing.
+/// Checks `$PYTHON` if it is set. Otherwise installs the missing packages of `part`, which include Python.
 pub(crate) fn prepare(shell: &Shell, part: &str) -> Result<()> {
-    match named() {
-        Some(python) => try_out(shell, &python),
+    match from_env() {
+        Some(python) => check_interpreter(shell, &python),
         None => setup::ensure(part),
     }
 }
 
-/// The Python of an environment in `folder` with what the file `requirements` lists, made where there is none yet or other versions are wanted by now.
+/// Returns the interpreter of the virtual environment in `folder`, which is recreated when `requirements` changes.
 pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> Result<PathBuf> {
     let wanted = shell.root().join(requirements);
     let wanted_text = fs::read_to_string(&wanted).with_context(|| format!("read {}", wanted.display()))?;
@@ -34,17 +33,17 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
     if fs::read_to_string(&installed).is_ok_and(|text| text == wanted_text) {
         return Ok(python);
     }
-    let system = named().unwrap_or_else(|| PYTHON.into());
-    try_out(shell, &system)?;
+    let system = from_env().unwrap_or_else(|| PYTHON.into());
+    check_interpreter(shell, &system)?;
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
     }
-    eprintln!("installing what {requirements} lists below {}; once, for about 20 s", folder.display());
+    eprintln!("installing {requirements} below {}; once, for about 20 s", folder.display());
     run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
     run(
         shell,
         &mut pip(&python, "install", requirements),
-        &format!("install what {requirements} lists with pip"),
+        &format!("install {requirements} with pip"),
     )?;
     fs::write(&installed, wanted_text).with_context(|| format!("write {}", installed.display()))?;
     Ok(python)
@@ -56,7 +55,7 @@ pub(crate) fn download(shell: &Shell, python: &Path, requirements: &str, folder:
         return Ok(());
     }
     let partial = folder.with_extension("partial");
-    let what = format!("download what {requirements} lists with pip");
+    let what = format!("download {requirements} with pip");
     run(shell, pip(python, "download", requirements).arg("--dest").arg(&partial), &what)?;
     fs::rename(&partial, folder).with_context(|| format!("create {}", folder.display()))
 }
@@ -68,11 +67,11 @@ fn pip(python: &Path, verb: &str, requirements: &str) -> Command {
     pip
 }
 
-fn named() -> Option<PathBuf> {
+fn from_env() -> Option<PathBuf> {
     std::env::var_os("PYTHON").map(PathBuf::from)
 }
 
-fn try_out(shell: &Shell, python: &Path) -> Result<()> {
+fn check_interpreter(shell: &Shell, python: &Path) -> Result<()> {
     run(
         shell,
         Command::new(python).args(["-c", PYTHON_WORKS]),
@@ -83,8 +82,8 @@ fn try_out(shell: &Shell, python: &Path) -> Result<()> {
 fn run(shell: &Shell, command: &mut Command, what: &str) -> Result<()> {
     let output = command.current_dir(shell.root()).output();
     let output = output.with_context(|| format!("{what}: start {:?}", command.get_program()))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{what}: {}\n{}", output.status, said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{what}: {}\n{}", output.status, stderr.trim());
     Ok(())
 }
 
@@ -93,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_python_that_is_not_there_is_a_failure_with_what_is_needed() {
+    fn missing_python_error_names_the_requirement() {
         let shell = Shell::new(false).unwrap();
         let error = run(&shell, &mut Command::new("no-such-python"), "Python is needed").unwrap_err();
         assert!(format!("{error:#}").starts_with("Python is needed: start \"no-such-python\""), "{error:#}");

@@ -1,7 +1,7 @@
-//! `cargo xtask released`: builds the programs of earlier releases, for tests in which they meet today's.
+//! `cargo xtask released`: builds earlier releases for the upgrade tests.
 //!
-//! Promise: they come from the release's own commit, with its own lock file, and are built once. They share the target directory with everything
-//! else, so that no crate of others is compiled again that is there already with the same version and features.
+//! Each release is built once, from its own commit and lock file. The builds share the workspace's target directory,
+//! so dependencies with the same version and features are reused.
 
 use std::{
     fs,
@@ -19,11 +19,10 @@ use crate::{
     shell::{Shell, describe},
 };
 
-/// The commits of the releases that a fleet can be upgraded from, oldest first. `demo::programs::Released` finds their programs.
+/// The commits of the releases that can be upgraded, oldest first. `demo::programs::Released` finds their binaries.
 pub(crate) const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0"];
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
-/// What is built of each.
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
 /// The patched dependency. It must be at today's path, or openraft would be compiled again.
 const PATCHED: &str = "base2histogram";
@@ -31,31 +30,31 @@ const PATCHED: &str = "base2histogram";
 const FEATURES: &str = "todays-features";
 
 fn can_be_built(root: &Path, target: &Path, releases: &[&str]) -> Result<()> {
-    for release in releases.iter().filter(|release| !is_built(&place(target, release))) {
+    for release in releases.iter().filter(|release| !is_built(&release_dir(target, release))) {
         let missing = setup::missing(&["git", "tar"]);
         ensure!(missing.is_empty(), "{} not found\n{}", missing.join(" and "), advice(release));
-        let mut look = Command::new("git");
-        look.args(["cat-file", "-e", &format!("{release}^{{commit}}")]).current_dir(root);
-        succeeds(&mut look, release)?;
+        let mut git = Command::new("git");
+        git.args(["cat-file", "-e", &format!("{release}^{{commit}}")]).current_dir(root);
+        git_output(&mut git, release)?;
     }
     Ok(())
 }
 
-fn place(target: &Path, release: &str) -> PathBuf {
+fn release_dir(target: &Path, release: &str) -> PathBuf {
     target.join("released").join(release)
 }
 
-fn is_built(place: &Path) -> bool {
-    PROGRAMS.iter().all(|program| place.join("debug").join(program).is_file())
+fn is_built(release_dir: &Path) -> bool {
+    PROGRAMS.iter().all(|program| release_dir.join("debug").join(program).is_file())
 }
 
-/// Builds what is not there yet.
+/// Builds the releases that are missing.
 pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     can_be_built(shell.root(), &target, releases)?;
     // Newest first, because most tests need only that one.
     for release in releases.iter().rev() {
-        let to = place(&target, release);
+        let to = release_dir(&target, release);
         if is_built(&to) {
             continue;
         }
@@ -68,7 +67,7 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
         lay_out(shell.root(), &source, release)?;
         let mut command = shell.cargo(["build", "--workspace"]);
         command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])).current_dir(&source);
-        // What is shared is in the one, the programs come into the other: today's have the same names.
+        // Share intermediate artifacts, but not the binaries, whose names would collide with the current ones.
         command.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", &to);
         let what = describe(&command);
         let built = shell.compile(command)?;
@@ -77,12 +76,12 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Writes the files of a commit below `to`, with the times of the commit: cargo takes younger ones for changed.
+/// Extracts a commit into `to` with the commit's timestamps, because Cargo treats newer files as changed.
 fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
-    fs::create_dir_all(to).with_context(|| format!("make {}", to.display()))?;
+    fs::create_dir_all(to).with_context(|| format!("create {}", to.display()))?;
     let mut archive = Command::new("git");
     archive.args(["archive", "--format=tar", release]).current_dir(shell.root());
-    let files = succeeds(&mut archive, release)?;
+    let files = git_output(&mut archive, release)?;
     let file = to.join("source.tar");
     fs::write(&file, files).with_context(|| format!("write {}", file.display()))?;
     let mut tar = Command::new("tar");
@@ -92,41 +91,40 @@ fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
     fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
 }
 
-/// What a command about a release's commit has written.
-fn succeeds(git: &mut Command, release: &str) -> Result<Vec<u8>> {
+/// Runs a git command that needs a release's commit, and returns its output.
+fn git_output(git: &mut Command, release: &str) -> Result<Vec<u8>> {
     let output = git.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(git)))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}\n{}", describe(git), said.trim_end(), advice(release));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}\n{}", describe(git), stderr.trim_end(), advice(release));
     Ok(output.stdout)
 }
 
 fn advice(release: &str) -> String {
     format!(
-        "Tests of upgrades need the programs of {release}, which are built from the repository's history, with git and tar. In a clone \
-         without it, `git fetch --unshallow` brings it; in files without a repository there is none: clone it. \
-         `cargo verify --only STEP` runs any other step without it."
+        "Upgrade tests build {release} from the repository's history, which needs git, tar and a full clone. \
+         In a shallow clone, run `git fetch --unshallow`. `cargo verify --only STEP` runs other steps without it."
     )
 }
 
-/// Makes a workspace whose members lie one folder deeper than today's. Cargo tells the crates of two workspaces apart by their path
-/// from the root, and would otherwise take one for the other.
+/// Creates a workspace whose members are nested one folder deeper than the current ones. Cargo identifies crates by
+/// their path from the workspace root, and would otherwise confuse the two versions.
 fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
     let manifest = |path: PathBuf| -> Result<Table> {
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        toml::from_str(&text).with_context(|| format!("understand {}", path.display()))
+        toml::from_str(&text).with_context(|| format!("parse {}", path.display()))
     };
     let old = source.join(release);
     let released = manifest(old.join("Cargo.toml"))?;
-    let today = manifest(root.join("Cargo.toml"))?;
-    let made = toml::to_string(&deeper(released.clone(), &today, release)?).context("write a Cargo.toml")?;
+    let current = manifest(root.join("Cargo.toml"))?;
+    let nested = toml::to_string(&nested_manifest(released.clone(), &current, release)?).context("write a Cargo.toml")?;
     let features = source.join(FEATURES);
-    let patch = patch_path(&today)?;
+    let patch = patch_path(&current)?;
     for folder in [&source.join(patch), &features.join("src")] {
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     }
     let unifying = toml::to_string(&foreign_features(manifest(root.join(features::MANIFEST))?))?;
     let files = [
-        (source.join("Cargo.toml"), made),
+        (source.join("Cargo.toml"), nested),
         (features.join("Cargo.toml"), unifying),
         (features.join("src/lib.rs"), String::new()),
         (features.join("build.rs"), "fn main() {}".to_owned()),
@@ -146,7 +144,7 @@ fn patch_path(manifest: &Table) -> Result<&str> {
     path().with_context(|| format!("Cargo.toml has no path for {PATCHED} in [patch.crates-io]"))
 }
 
-/// Today's crate `features`, without its dependencies on today's crates. A release may have a crate of that name itself.
+/// The current `features` crate without its workspace dependencies. It is renamed, because a release may have its own.
 fn foreign_features(mut manifest: Table) -> Table {
     let package = [("name", FEATURES), ("version", "0.0.0"), ("edition", "2024")];
     manifest
@@ -157,43 +155,43 @@ fn foreign_features(mut manifest: Table) -> Table {
     manifest
 }
 
-/// The release's manifest with its members in `folder`. Dependencies get the profile and the features that they have today: more than a program asks for
-/// changes nothing in it, and fewer would have them compiled twice.
-fn deeper(mut old: Table, today: &Table, folder: &str) -> Result<Table> {
-    let patch = patch_path(today)?;
-    old.insert("patch".to_owned(), today["patch"].clone());
+/// Rewrites a release's manifest for members in `folder`. Dependencies get the current profile and features, so that
+/// they are not compiled twice. The additional features do not change behaviour.
+fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Table> {
+    let patch = patch_path(current)?;
+    old.insert("patch".to_owned(), current["patch"].clone());
     let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
-    let profiles = today.get("profile").cloned();
-    let today = dependencies(today);
-    let today = today.context("today's Cargo.toml has no [workspace.dependencies]")?;
+    let profiles = current.get("profile").cloned();
+    let current = dependencies(current);
+    let current = current.context("today's Cargo.toml has no [workspace.dependencies]")?;
     if let Some(mut profiles) = profiles {
         // Only dependencies are shared. The release's own crates run too little to be worth optimising.
         let packages = profiles.get_mut("dev").and_then(|dev| dev.get_mut("package")?.as_table_mut());
         if let Some(packages) = packages {
-            packages.retain(|name, _| today.get(name).is_none_or(|it| it.get("path").is_none()));
+            packages.retain(|name, _| current.get(name).is_none_or(|it| it.get("path").is_none()));
         }
         old.insert("profile".to_owned(), profiles);
     }
-    let mut theirs =
+    let mut old_dependencies =
         dependencies(&old).context("the release's Cargo.toml has no [workspace.dependencies]")?;
-    for (name, dependency) in &mut theirs {
+    for (name, dependency) in &mut old_dependencies {
         if let Some(Value::String(path)) = dependency.get_mut("path") {
             *path = format!("{folder}/{path}");
             continue;
         }
         let features = |of: &Value| of.get("features").and_then(Value::as_array).cloned().unwrap_or_default();
         let mut all = features(dependency);
-        all.extend(today.get(name).map(features).unwrap_or_default());
+        all.extend(current.get(name).map(features).unwrap_or_default());
         all.sort_by_key(ToString::to_string);
         all.dedup();
         if let Value::String(version) = dependency {
             *dependency = Table::from_iter([("version".to_owned(), Value::from(version.as_str()))]).into();
         }
-        let table = dependency.as_table_mut().with_context(|| format!("{name} is no table"))?;
+        let table = dependency.as_table_mut().with_context(|| format!("{name} is not a table"))?;
         table.insert("features".to_owned(), all.into());
     }
-    let workspace = old.get_mut("workspace").and_then(Value::as_table_mut).context("it is no workspace")?;
-    workspace.insert("dependencies".to_owned(), theirs.into());
+    let workspace = old.get_mut("workspace").and_then(Value::as_table_mut).context("find [workspace]")?;
+    workspace.insert("dependencies".to_owned(), old_dependencies.into());
     for key in ["members", "exclude"] {
         for path in workspace.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten() {
             *path = format!("{folder}/{}", path.as_str().context("a workspace path is not a string")?).into();
@@ -209,12 +207,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_history_only_what_is_built_already_is_there() {
+    fn history_is_needed_only_for_unbuilt_releases() {
         let folder = std::env::temp_dir().join(format!("deployinator-released-{}", std::process::id()));
-        let error = can_be_built(&std::env::temp_dir(), &folder, &RELEASES).expect_err("it has no history");
+        let error = can_be_built(&std::env::temp_dir(), &folder, &RELEASES).unwrap_err();
         assert!(error.to_string().contains("`git fetch --unshallow`"), "{error}");
         for release in RELEASES {
-            let programs = place(&folder, release).join("debug");
+            let programs = release_dir(&folder, release).join("debug");
             fs::create_dir_all(&programs).unwrap();
             PROGRAMS.iter().for_each(|program| fs::write(programs.join(program), "").unwrap());
         }
@@ -224,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_keeps_its_versions_and_gets_the_features_of_today() {
+    fn release_keeps_versions_and_gets_current_features() {
         let old = r#"
             patch.crates-io.base2histogram.path = "crates/base2histogram"
             profile.dev.debug = 1
@@ -236,7 +234,7 @@ mod tests {
             bytes = "1.1"
             tokio = { version = "1.5", features = ["fs", "net"] }
         "#;
-        let today = r#"
+        let current = r#"
             patch.crates-io.base2histogram.path = "crates/util/base2histogram"
             profile.dev.package = { model.opt-level = 1, sha2.opt-level = 3 }
             [workspace.dependencies]
@@ -255,7 +253,7 @@ mod tests {
             bytes = { version = "1.1", features = [] }
             tokio = { version = "1.5", features = ["fs", "net", "time"] }
         "#;
-        let made = deeper(toml::from_str(old).unwrap(), &toml::from_str(today).unwrap(), "1a2b").unwrap();
-        assert_eq!(made, toml::from_str(wanted).unwrap());
+        let nested = nested_manifest(toml::from_str(old).unwrap(), &toml::from_str(current).unwrap(), "1a2b").unwrap();
+        assert_eq!(nested, toml::from_str(wanted).unwrap());
     }
 }

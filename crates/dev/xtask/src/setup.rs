@@ -1,5 +1,6 @@
-//! `cargo xtask setup`: installs what some tests and packages need besides Rust, by name, and says what it installs. Nothing else is installed by any other
-//! command, and these are the only ones that do it: `cargo xtask setup`, `package` and `terraform`, `cargo lab` and `cargo verify` with `--landing` or `--all`.
+//! `cargo xtask setup`: installs the system packages that some tests and builds need, and prints their names.
+//!
+//! Tasks such as `package`, `terraform`, `cargo lab` and `cargo verify --all` install theirs through this module.
 
 mod parts;
 
@@ -14,36 +15,35 @@ use clap::Args;
 
 use self::parts::{PARTS, Part};
 
-/// What Python has to say yes to, so that moto can be installed.
+/// A script that succeeds if Python is able to install moto.
 pub(crate) const PYTHON_WORKS: &str = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 10))";
 
-/// Sets up the lab's hosts. On this machine it is to do nothing: where this file is, it does not begin at a boot.
+/// Only the lab's hosts run cloud-init. The marker file keeps it from starting when this machine boots.
 const CLOUD_INIT: &str = "cloud-init";
 const NO_CLOUD_INIT: &str = "/etc/cloud/cloud-init.disabled";
-/// Only the lab's hosts run sshd. With this file, the system's service and socket never start, not even during installation.
+/// Only the lab's hosts run sshd. The marker file keeps it from starting here, even during installation.
 const SSH_SERVER: &str = "openssh-server";
 const SSHD: &str = "/usr/sbin/sshd";
 const NO_SSHD: &str = "/etc/ssh/sshd_not_to_be_run";
 /// Packages that enable and start a system service of the same name. Tests run their own copies.
 const SERVERS: [&str; 4] = ["docker-registry", "haproxy", "nginx", "postgresql"];
 
-/// Which part is set up.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// The part; without one, all of them.
+    /// The part to install [default: all].
     part: Option<String>,
-    /// Only say what would be installed.
+    /// List the packages without installing them.
     #[arg(long)]
     list: bool,
 }
 
 impl Part {
-    /// What of it is not here.
+    /// The programs that are missing or do not work.
     fn missing(&self) -> Vec<&'static str> {
         let mut missing = missing(self.programs);
-        if let Some((program, words)) = self.works.split_first()
+        if let Some((program, args)) = self.works.split_first()
             && missing.is_empty()
-            && !Command::new(program).args(words).output().is_ok_and(|said| said.status.success())
+            && !Command::new(program).args(args).output().is_ok_and(|output| output.status.success())
         {
             missing.push(program);
         }
@@ -51,7 +51,6 @@ impl Part {
     }
 }
 
-/// Installs what is missing.
 pub(crate) fn setup(options: &Options) -> Result<ExitCode> {
     let wanted: Vec<&Part> = match &options.part {
         None => PARTS.iter().collect(),
@@ -69,7 +68,7 @@ pub(crate) fn setup(options: &Options) -> Result<ExitCode> {
         println!("{}: {}", part.name, part.about);
         let missing = part.missing();
         if missing.is_empty() {
-            println!("  is here already");
+            println!("  already installed");
             continue;
         }
         println!("  installs the Debian packages {} for {}", part.packages.join(", "), missing.join(", "));
@@ -80,7 +79,7 @@ pub(crate) fn setup(options: &Options) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Installs what is missing of a part, and says so.
+/// Installs a part unless it is already complete.
 pub(crate) fn ensure(name: &str) -> Result<()> {
     if PARTS.iter().find(|part| part.name == name).is_some_and(|part| part.missing().is_empty()) {
         return Ok(());
@@ -91,9 +90,9 @@ pub(crate) fn ensure(name: &str) -> Result<()> {
 /// Which of these programs are not on the path.
 pub(crate) fn missing<'p>(programs: &[&'p str]) -> Vec<&'p str> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let places: Vec<PathBuf> = std::env::split_paths(&path).collect();
-    let is_here = |program: &&&str| !places.iter().any(|place| place.join(program).is_file());
-    programs.iter().filter(is_here).copied().collect()
+    let dirs: Vec<PathBuf> = std::env::split_paths(&path).collect();
+    let is_missing = |program: &&&str| !dirs.iter().any(|dir| dir.join(program).is_file());
+    programs.iter().filter(is_missing).copied().collect()
 }
 
 /// Installs packages, and leaves none of their services running. A server that was already installed is not touched.
@@ -123,7 +122,7 @@ fn disable_service(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Tries with the list of packages that is here before it fetches another one, which changes more of the machine.
+/// Tries the existing package index first, to change the machine as little as possible.
 fn apt_install(packages: &[&str]) -> Result<()> {
     // Recommended packages would set up services of the machine, which no test needs.
     let mut install = vec!["install", "--yes", "--quiet", "--no-install-recommends"];
@@ -133,7 +132,7 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     }
     println!("  fetches a newer list of packages");
     if !apt_get(&["update", "--quiet"])? || !apt_get(&install)? {
-        bail!("apt-get does not install {}: what it said is above; it needs root", packages.join(" "));
+        bail!("apt-get failed to install {}: see its output above; it needs root", packages.join(" "));
     }
     Ok(())
 }
@@ -169,9 +168,9 @@ pub(crate) fn unpack(package: &str, folder: &Path) -> Result<()> {
     fs::remove_dir_all(&downloads).with_context(|| format!("remove {}", downloads.display()))
 }
 
-/// Runs `apt-get`, whose output is shown; `false` where it failed.
-fn apt_get(words: &[&str]) -> Result<bool> {
-    let status = Command::new("apt-get").args(words).env("DEBIAN_FRONTEND", "noninteractive").status();
+/// Runs `apt-get` with visible output, and returns whether it succeeded.
+fn apt_get(args: &[&str]) -> Result<bool> {
+    let status = Command::new("apt-get").args(args).env("DEBIAN_FRONTEND", "noninteractive").status();
     Ok(status.context("run apt-get")?.success())
 }
 
@@ -180,14 +179,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_on_the_path_is_missing() {
+    fn missing_lists_programs_not_on_path() {
         assert_eq!(missing(&["sh", "no-such-program-here"]), ["no-such-program-here"]);
     }
 
     #[test]
-    fn a_part_that_is_not_known_is_refused_with_those_that_are() {
+    fn unknown_part_error_lists_valid_parts() {
         let options = Options { part: Some("nox".into()), list: true };
-        let error = setup(&options).expect_err("it was set up");
+        let error = setup(&options).unwrap_err();
         assert!(error.to_string().contains("there are scripts, conformance, test, nix"), "{error}");
     }
 }

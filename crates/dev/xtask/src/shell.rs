@@ -1,4 +1,4 @@
-//! How other programs are run: from the root of the repository, without stdin.
+//! Runs external commands from the repository root, without stdin.
 //!
 //! Children stay in our process group, so that Ctrl-C in a terminal reaches them as it reaches us.
 
@@ -21,14 +21,14 @@ use anyhow::{Context, Result, ensure};
 pub(crate) struct Shell {
     root: PathBuf,
     verbose: bool,
-    /// How long compilers have run since that was asked last.
+    /// Compile time since the last [`Self::take_compiled`].
     compiled_ms: AtomicU64,
     /// A build that a later step needs.
     ahead: Mutex<Option<Command>>,
 }
 
-/// What a finished command left behind.
-pub(crate) struct Ran {
+/// The result of a finished command.
+pub(crate) struct CommandResult {
     pub(crate) succeeded: bool,
     /// Its stdout and stderr, in the order written. Empty if it was shown already.
     pub(crate) unseen: String,
@@ -58,12 +58,12 @@ impl Shell {
         self.verbose
     }
 
-    /// A cargo command that sees the environment that we were started from. `cargo run` adds variables about
-    /// this crate; build scripts that watch them would otherwise run again each time.
+    /// Creates a Cargo command without the variables that `cargo run` set for this crate. Build scripts that watch
+    /// them would otherwise rerun every time.
     pub(crate) fn cargo<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         for (name, _) in std::env::vars_os() {
-            if name.to_str().is_some_and(is_about_this_crate) {
+            if name.to_str().is_some_and(is_crate_variable) {
                 command.env_remove(name);
             }
         }
@@ -71,16 +71,16 @@ impl Shell {
         command
     }
 
-    /// Does something that compiles and does not run what it has compiled.
+    /// Runs `work`, and counts its duration as compile time.
     pub(crate) fn compiling<T>(&self, work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        let done = work();
+        let result = work();
         let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.compiled_ms.fetch_add(took, Ordering::Relaxed);
-        done
+        result
     }
 
-    /// Has `build` run beside the next tests, with the processor time that they leave. Its own step reports its errors.
+    /// Schedules `build` to run at the lowest priority during the next tests. Its own step reports its errors.
     pub(crate) fn build_ahead(&self, build: &Command) {
         let mut nice = Command::new("nice");
         nice.args(["-n", "19"]).arg(build.get_program()).args(build.get_args()).current_dir(&self.root);
@@ -93,38 +93,38 @@ impl Shell {
         *self.ahead.lock().unwrap_or_else(PoisonError::into_inner) = Some(nice);
     }
 
-    /// Runs tests, and beside them what is [built ahead](Self::build_ahead). Returns when both have ended.
+    /// Runs tests alongside the [scheduled build](Self::build_ahead), and waits for both.
     pub(crate) fn testing<T>(&self, tests: impl FnOnce() -> T) -> T {
         let ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner).take();
         let build = ahead.map(|mut build| std::thread::spawn(move || build.output()));
-        let done = tests();
+        let result = tests();
         if let Some(build) = build {
             let _ = self.compiling(|| build.join());
         }
-        done
+        result
     }
 
-    /// How long was compiled since this was asked last.
+    /// Returns the accumulated compile time, and resets it.
     pub(crate) fn take_compiled(&self) -> Duration {
         Duration::from_millis(self.compiled_ms.swap(0, Ordering::Relaxed))
     }
 
-    /// Runs a command that compiles and runs nothing of it.
-    pub(crate) fn compile(&self, command: Command) -> Result<Ran> {
+    /// Runs a command, and counts its duration as compile time.
+    pub(crate) fn compile(&self, command: Command) -> Result<CommandResult> {
         self.compiling(|| self.run(command))
     }
 
     /// Runs a command to its end and collects its output.
-    pub(crate) fn run(&self, mut command: Command) -> Result<Ran> {
+    pub(crate) fn run(&self, mut command: Command) -> Result<CommandResult> {
         let what = describe(&command);
         let (reader, writer) = io::pipe().with_context(|| format!("make a pipe for {what}"))?;
         command.stdout(writer.try_clone().with_context(|| format!("make a pipe for {what}"))?).stderr(writer);
         let mut child = command.spawn().with_context(|| format!("start {what}"))?;
-        drop(command); // holds the writing ends: with them open the pipe would never end
+        drop(command); // Closes our write ends, so that the reader sees EOF.
         let output = self.collect(reader).with_context(|| format!("read the output of {what}"))?;
         let status = child.wait().with_context(|| format!("wait for {what}"))?;
         let unseen = if self.verbose { String::new() } else { output.clone() };
-        Ok(Ran { succeeded: status.success(), unseen, output })
+        Ok(CommandResult { succeeded: status.success(), unseen, output })
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -164,7 +164,7 @@ impl Shell {
     }
 }
 
-/// Runs a command and returns all its output. With a pipe, a process that the command leaves behind would keep us waiting.
+/// Runs a command and captures its output in a file. A leftover child process would keep a pipe open.
 pub(crate) fn run_to_file(mut command: Command) -> Result<(ExitStatus, String)> {
     let what = describe(&command);
     let mut run = || -> io::Result<_> {
@@ -176,13 +176,13 @@ pub(crate) fn run_to_file(mut command: Command) -> Result<(ExitStatus, String)> 
     run().with_context(|| format!("run {what}"))
 }
 
-fn is_about_this_crate(name: &str) -> bool {
+fn is_crate_variable(name: &str) -> bool {
     ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_"]
         .iter()
         .any(|prefix| name.starts_with(prefix))
 }
 
-/// A command as a person would type it.
+/// Formats a command for messages.
 pub(crate) fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
@@ -200,18 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn a_build_ahead_runs_once_with_its_environment_and_the_lowest_priority() {
+    fn build_ahead_runs_once_at_lowest_priority() {
         let shell = Shell::new(false).unwrap();
         let file = std::env::temp_dir().join(format!("xtask-ahead-{}", std::process::id()));
         shell.build_ahead(Command::new("sh").args(["-c", r#"nice >> "$FILE""#]).env("FILE", &file));
         assert_eq!([shell.testing(|| 1), shell.testing(|| 2)], [1, 2]);
-        let said = std::fs::read_to_string(&file).unwrap();
+        let niceness = std::fs::read_to_string(&file).unwrap();
         std::fs::remove_file(file).unwrap();
-        assert_eq!(said, "19\n");
+        assert_eq!(niceness, "19\n");
     }
 
     #[test]
-    fn both_streams_are_collected_in_order_with_the_verdict() {
+    fn run_captures_both_streams_and_status() {
         let shell = Shell::new(false).unwrap();
         let ran = shell.run(sh("echo one; echo two >&2; echo three; exit 4")).unwrap();
         assert!(!ran.succeeded);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_compiles_is_counted_until_it_is_asked_for_and_what_runs_is_not() {
+    fn only_compile_time_is_counted() {
         let shell = Shell::new(false).unwrap();
         shell.run(sh("sleep 0.01")).unwrap();
         assert_eq!(shell.take_compiled(), Duration::ZERO);
@@ -230,15 +230,15 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_is_not_there_is_named() {
+    fn missing_program_is_named_in_error() {
         let shell = Shell::new(false).unwrap();
-        let error = shell.run(Command::new("no-such-program")).err().expect("it ran");
+        let error = shell.run(Command::new("no-such-program")).err().expect("spawn should fail");
         assert!(error.to_string().contains("no-such-program"), "{error}");
     }
 
     #[test]
-    fn only_what_cargo_says_about_this_crate_is_kept_from_children() {
-        assert!(is_about_this_crate("CARGO_MANIFEST_DIR") && is_about_this_crate("CARGO_PKG_NAME"));
-        assert!(!is_about_this_crate("CARGO_TARGET_DIR") && !is_about_this_crate("CARGO_HOME"));
+    fn only_crate_variables_are_removed() {
+        assert!(is_crate_variable("CARGO_MANIFEST_DIR") && is_crate_variable("CARGO_PKG_NAME"));
+        assert!(!is_crate_variable("CARGO_TARGET_DIR") && !is_crate_variable("CARGO_HOME"));
     }
 }

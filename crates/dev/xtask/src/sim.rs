@@ -1,4 +1,4 @@
-//! `cargo xtask sim`: builds the simulator, optimised, and becomes it.
+//! `cargo xtask sim`: runs an optimised build of the simulator.
 
 use std::{
     ffi::OsString,
@@ -15,7 +15,7 @@ use crate::{build, shell::Shell, verify::StepResult};
 pub(crate) const SIM: &str = "deployinator-sim";
 /// The recorded logs of the released fleet levels.
 const LOGS: &str = "crates/dev/sim/logs";
-/// How many seeds `cargo verify` plays, and with which options. A seed with gates takes longer, and reaches its coverage sooner.
+/// The seed counts and options for `cargo verify`. Seeds with gates take longer, but reach their coverage sooner.
 const RUNS: [(&str, &[&str]); 7] = [
     ("2000", &[]),
     ("2000", &["--systems"]),
@@ -26,14 +26,14 @@ const RUNS: [(&str, &[&str]); 7] = [
     ("500", &["--cron"]),
 ];
 
-/// Builds the simulator and becomes it; returns only when that does not work.
+/// Builds and execs the simulator. Returns only on failure.
 pub(crate) fn sim(shell: &Shell, args: &[OsString]) -> Result<ExitCode> {
     let Some(binary) = executable(shell)? else { return Ok(ExitCode::FAILURE) };
     let error = Command::new(&binary).args(args).current_dir(shell.root()).exec();
     Err(error).with_context(|| format!("run {}", binary.display()))
 }
 
-/// Plays as many seeds as every change has to pass. As the tests are built: to optimise it would take longer than these seeds do.
+/// Runs the seeds that every change must pass. Uses the debug build, because optimising takes longer than the run.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
@@ -57,7 +57,7 @@ pub(crate) fn replay_command(shell: &Shell, binary: &Path) -> Command {
     command
 }
 
-/// The line in which the simulator sums up.
+/// The simulator's summary line.
 pub(crate) fn summary(output: &str) -> Option<String> {
     output.lines().rfind(|line| line.starts_with("sim: ")).map(str::to_owned)
 }

@@ -1,7 +1,7 @@
-//! `cargo xtask terraform`: checks the modules below `terraform/`, with Terraform itself and the provider for AWS. Nothing of it asks AWS: the modules'
-//! tests have a provider that invents its answers, and the examples are applied to moto, an independent stand-in for AWS.
+//! `cargo xtask terraform`: checks the modules in `terraform/` with real Terraform and its AWS provider.
 //!
-//! All is done in a copy below the target directory, because Terraform writes beside what it reads.
+//! AWS is never contacted: module tests use a mock provider, and the examples are applied to moto, an AWS mock.
+//! Everything runs in a copy in the target directory, because Terraform writes next to its sources.
 
 mod apply;
 mod tools;
@@ -26,18 +26,16 @@ use crate::{
     verify::StepResult,
 };
 
-/// What the modules and their tests read.
-const READ: [&str; 3] = ["terraform", "nixos", "docs/guide/aws.md"];
-/// What is applied.
+/// The paths that the modules and their tests read.
+const INPUTS: [&str; 3] = ["terraform", "nixos", "docs/guide/aws.md"];
 const EXAMPLES: [&str; 2] = ["terraform/examples/complete", "terraform/examples/nixos"];
 
-/// What is done.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Only apply the examples to moto.
     #[arg(long)]
     apply: bool,
-    /// Show what Terraform says while it runs.
+    /// Show Terraform's output.
     #[arg(long, short)]
     pub(crate) verbose: bool,
 }
@@ -47,7 +45,7 @@ pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
     prepare(shell)?;
     let verdict = match options.apply {
         true => {
-            let work = Work::new(shell)?;
+            let work = Workspace::new(shell)?;
             verdict(&work, apply::apply(shell, &work)?)
         }
         false => check(shell)?,
@@ -55,46 +53,46 @@ pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
     Ok(verdict.print())
 }
 
-/// Sees to Terraform, the provider, and Python for moto.
+/// Installs Terraform, the provider and Python if they are missing.
 pub(crate) fn prepare(shell: &Shell) -> Result<()> {
-    Terraform::ready(shell, &folder(shell)?)?;
+    Terraform::find_or_install(shell, &folder(shell)?)?;
     apply::prepare(shell)
 }
 
-/// Where programs are found with Terraform among them: it is installed where it is missing.
+/// Installs Terraform if it is missing, and returns a `PATH` that includes it.
 pub(crate) fn path(shell: &Shell) -> Result<OsString> {
-    let terraform = Terraform::ready(shell, &folder(shell)?)?;
+    let terraform = Terraform::find_or_install(shell, &folder(shell)?)?;
     let path = env::var_os("PATH").unwrap_or_default();
-    let places = terraform.place().map(Path::to_owned).into_iter().chain(env::split_paths(&path));
-    env::join_paths(places).context("name the folder of Terraform")
+    let search_dirs = terraform.dir().map(Path::to_owned).into_iter().chain(env::split_paths(&path));
+    env::join_paths(search_dirs).context("add Terraform to PATH")
 }
 
-/// All of it. Most of the time, an apply waits.
+/// Runs all checks. The examples are applied in parallel, because an apply mostly waits.
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
-    let work = Work::new(shell)?;
+    let work = Workspace::new(shell)?;
     thread::scope(|scope| {
         let applied = scope.spawn(|| apply::apply(shell, &work));
-        let found = work.modules.iter().map(|module| try_out(shell, &work, module));
+        let found = work.modules.iter().map(|module| check_module(shell, &work, module));
         let mut found = found.collect::<Result<Vec<_>>>()?;
-        found.push(formatted(shell, &work)?);
-        found.extend(applied.join().expect("it does not panic")?);
+        found.push(check_format(shell, &work)?);
+        found.extend(applied.join().expect("apply thread panicked")?);
         Ok(verdict(&work, found))
     })
 }
 
-/// How one check went.
-enum Found {
-    Good(String),
-    Bad(String),
+/// The outcome of one check.
+enum Outcome {
+    Passed(String),
+    Failed(String),
 }
 
-fn verdict(work: &Work, found: Vec<Found>) -> StepResult {
+fn verdict(work: &Workspace, found: Vec<Outcome>) -> StepResult {
     let mut notes = vec![format!("with {}", work.terraform)];
     let mut problems = Vec::new();
     for found in found {
         match found {
-            Found::Good(note) => notes.push(note),
-            Found::Bad(problem) => problems.push(problem),
+            Outcome::Passed(note) => notes.push(note),
+            Outcome::Failed(problem) => problems.push(problem),
         }
     }
     if problems.is_empty() {
@@ -104,21 +102,21 @@ fn verdict(work: &Work, found: Vec<Found>) -> StepResult {
     StepResult::Failed { report: problems.join("\n") }
 }
 
-/// A copy of the modules, and what they are checked with.
-struct Work {
+/// A copy of the modules, and the Terraform that checks them.
+struct Workspace {
     terraform: Terraform,
-    /// Everything is below it.
+    /// The working directory.
     folder: PathBuf,
     /// The copy of the repository's root.
     root: PathBuf,
-    /// Modules and examples, as paths from there.
+    /// Modules and examples, relative to `root`.
     modules: BTreeSet<PathBuf>,
 }
 
-impl Work {
+impl Workspace {
     fn new(shell: &Shell) -> Result<Self> {
         let folder = folder(shell)?;
-        let terraform = Terraform::ready(shell, &folder)?;
+        let terraform = Terraform::find_or_install(shell, &folder)?;
         let root = folder.join("checked");
         let files = copy(shell, &root)?;
         let modules =
@@ -128,15 +126,14 @@ impl Work {
     }
 }
 
-/// Where all is kept.
 fn folder(shell: &Shell) -> Result<PathBuf> {
     Ok(Metadata::of_workspace(shell)?.target_directory.join("terraform"))
 }
 
-/// Copies what is read of the repository, and says which files that are. What a user's own Terraform left there is none of it.
+/// Copies the input files and returns their paths. Skips ignored files, such as a user's Terraform state.
 fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     let mut command = Command::new("git");
-    command.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]).args(READ);
+    command.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard", "--"]).args(INPUTS);
     let what = describe(&command);
     let output = command.current_dir(shell.root()).output().with_context(|| format!("start {what}"))?;
     ensure!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr).trim_end());
@@ -145,30 +142,30 @@ fn copy(shell: &Shell, to: &Path) -> Result<BTreeSet<PathBuf>> {
     }
     let listed = String::from_utf8_lossy(&output.stdout);
     let files = listed.split_terminator('\0').map(PathBuf::from);
-    // What was deleted and not committed yet is listed, too.
+    // Git also lists files whose deletion is not committed yet.
     let files: BTreeSet<PathBuf> = files.filter(|file| shell.root().join(file).is_file()).collect();
     for file in &files {
         let from = shell.root().join(file);
         let to = to.join(file);
-        let folder = to.parent().context("a file is in a folder")?;
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+        let folder = to.parent().context("find the parent folder")?;
+        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         fs::copy(&from, &to).with_context(|| format!("copy {} to {}", from.display(), to.display()))?;
     }
     Ok(files)
 }
 
-fn formatted(shell: &Shell, work: &Work) -> Result<Found> {
+fn check_format(shell: &Shell, work: &Workspace) -> Result<Outcome> {
     let mut command = work.terraform.command(&work.root);
     command.args(["fmt", "-check", "-diff", "-recursive", "terraform"]);
     let ran = shell.run(command)?;
     Ok(match ran.succeeded {
-        true => Found::Good("all is formatted".into()),
-        false => Found::Bad(format!("not formatted: run terraform fmt -recursive terraform\n{}", ran.unseen)),
+        true => Outcome::Passed("all is formatted".into()),
+        false => Outcome::Failed(format!("not formatted: run terraform fmt -recursive terraform\n{}", ran.unseen)),
     })
 }
 
-/// Whether a module is valid, and what its tests say.
-fn try_out(shell: &Shell, work: &Work, module: &Path) -> Result<Found> {
+/// Validates a module and runs its tests.
+fn check_module(shell: &Shell, work: &Workspace, module: &Path) -> Result<Outcome> {
     let folder = work.root.join(module);
     let mut steps =
         vec![vec!["init", "-backend=false", "-input=false", "-no-color"], vec!["validate", "-no-color"]];
@@ -181,10 +178,10 @@ fn try_out(shell: &Shell, work: &Work, module: &Path) -> Result<Found> {
         command.args(&step);
         let ran = shell.run(command)?;
         if !ran.succeeded {
-            return Ok(Found::Bad(format!("{}: terraform {}\n{}", module.display(), step[0], ran.unseen)));
+            return Ok(Outcome::Failed(format!("{}: terraform {}\n{}", module.display(), step[0], ran.unseen)));
         }
         last = ran.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
     }
     let last = last.trim_start_matches("Success! ");
-    Ok(Found::Good(format!("{}: {last}", module.display())))
+    Ok(Outcome::Passed(format!("{}: {last}", module.display())))
 }

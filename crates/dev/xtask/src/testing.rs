@@ -1,7 +1,8 @@
 //! Runs the Rust tests: builds their programs, selects by [`Group`], and starts each test as a process of its own.
 //!
-//! Promise: every test in the sources belongs to one [`Suite`], and fails that suite's step if it was not built.
-//! Absent on purpose: nextest. It would be one more tool to install, and cannot retry by the cause of a failure.
+//! Guarantees: every test in the sources belongs to one [`Suite`], and fails that suite's step if it was not built.
+//!
+//! Out of scope: nextest. It would be one more tool to install, and cannot retry by the cause of a failure.
 
 mod failure;
 mod group;

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_workers_of_a_service_count_and_its_neighbours_do_not() {
+    fn workers_of_a_service_count_and_its_neighbours_do_not() {
         let proc = tempfile::tempdir().unwrap();
         for (pid, parent) in [(20, 1), (30, 20), (10, 30), (40, 1)] {
             let dir = proc.path().join(pid.to_string());
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn this_kernel_has_the_figures() {
+    fn kernel_provides_capacity_statistics() {
         for (file, key) in
             [("meminfo", "MemAvailable:"), ("meminfo", "AnonPages:"), ("self/smaps_rollup", "Pss_Anon:")]
         {

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn warns_of_an_ephemeral_second_port_and_of_a_probe_with_a_fixed_port() {
+    fn ephemeral_second_port_and_fixed_probe_port_warn() {
         let found = |beside: u16, script: &str| {
             let settings = settings(Path::new("/state"), &format!("beside = {beside}\ninstances = 2"));
             let argv = ["/bin/sh", "-c", script].map(String::from).into();

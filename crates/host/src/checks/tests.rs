@@ -79,7 +79,7 @@ fn assert_obstacle(release: &Release, words: &[&str]) {
     assert!(!matches!(started, Ok(true)), "it starts: {started:?}");
     let found = release.found().obstacles;
     let message =
-        found.first().unwrap_or_else(|| panic!("nothing was found, and the start says {started:?}"));
+        found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
     assert!(words.iter().all(|word| message.contains(word)), "{message}");
 }
 
@@ -110,14 +110,14 @@ fn a_missing_interpreter_is_named() {
 }
 
 #[test]
-fn a_script_that_was_saved_on_windows_is_known_by_its_first_line() {
+fn crlf_shebang_is_detected() {
     assert_obstacle(&Release::new(b"#!/bin/sh\r\nexit 0\r\n"), &["CR LF", "\"/bin/sh\""]);
     assert_obstacle(&Release::new(b"#!/usr/bin/env sh\r\nexit 0\r\n"), &["CR LF", "\"sh\""]);
     assert_obstacle(&Release::new(b"#!/bin/sh -e\r\nexit 0\r\n"), &["CR LF", "an option that ends with CR"]);
 }
 
 #[test]
-fn an_interpreter_may_be_a_script_whose_own_is_missing() {
+fn missing_nested_interpreter_is_detected() {
     let release = Release::new(b"");
     let between = release.0.path().join("bin/between");
     release.write("between", b"#!/opt/none/ruby\n");
@@ -126,7 +126,7 @@ fn an_interpreter_may_be_a_script_whose_own_is_missing() {
 }
 
 #[test]
-fn repairable_damage_is_a_warning_and_an_empty_program_an_obstacle() {
+fn repairable_damage_warns_and_empty_program_blocks() {
     let release = Release::new(b"");
     assert_obstacle(&release, &["bin/serve is empty"]);
     let file = release.0.path().join("bin/serve");
@@ -142,7 +142,7 @@ fn repairable_damage_is_a_warning_and_an_empty_program_an_obstacle() {
 }
 
 #[test]
-fn a_program_for_another_processor_or_another_system_is_an_obstacle() {
+fn foreign_binary_is_an_obstacle() {
     // This test's own binary, patched to name another machine type or loader.
     let own = fs::read(std::env::current_exe().unwrap()).unwrap();
     let mut foreign = own.clone();
@@ -208,7 +208,7 @@ fn configured_files_and_accounts_must_exist() {
 }
 
 #[test]
-fn an_owner_only_directory_is_an_obstacle_and_a_group_directory_a_warning() {
+fn owner_only_directory_blocks_and_group_directory_warns() {
     let dir = tempfile::tempdir().unwrap();
     let other = Account { user: "www".into(), uid: 3_999_999_999, gid: 3_999_999_999 };
     let with_mode = |mode| {
@@ -243,7 +243,7 @@ fn a_conflicting_listener_is_found_with_its_pid() {
 }
 
 #[test]
-fn a_table_of_sockets_is_read_no_further_than_its_first_connection() {
+fn socket_table_scan_stops_at_first_connection() {
     let line = |state| format!("0: 00000000:1F90 00000000:0000 {state} 0:0 00:0 0 0 0 4711 1\n");
     let text = ["sl local_address\n".to_owned(), line("0A"), line("0A"), line("01"), line("06")].concat();
     let mut table = text.as_bytes();
@@ -252,7 +252,7 @@ fn a_table_of_sockets_is_read_no_further_than_its_first_connection() {
 }
 
 #[test]
-fn an_ipv6_wildcard_listener_conflicts_only_if_it_is_dual_stack() {
+fn ipv6_wildcard_listener_conflicts_only_if_it_is_dual_stack() {
     for only_ipv6 in [true, false] {
         let everywhere = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();
         everywhere.set_only_v6(only_ipv6).unwrap();

@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(
             (third.reach(), third.left_behind()),
             (3, 2..3),
-            "and an agent that is started again knows that"
+            "the count survives an agent restart"
         );
         third.clear_left_behind().unwrap();
         assert!(third.left_behind().is_empty());
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_one_leaves_no_file() {
+    fn single_instance_writes_no_file() {
         let dir = tempfile::tempdir().unwrap();
         Count::open(dir.path(), 1).unwrap().renew().unwrap();
         assert!(!dir.path().join(FILE).exists());

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_instance_must_pass_each_configured_check_with_its_current_process() {
+    fn checks_count_only_for_current_process() {
         let checks = LastChecks::default();
         let all = Instances::from([0, 1, 2]);
         for instance in 0..3 {

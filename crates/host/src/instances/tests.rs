@@ -32,7 +32,7 @@ fn started_with_three(wanted: usize) -> (TempDir, Arc<Count>) {
 }
 
 #[tokio::test]
-async fn all_join_and_all_leave_whatever_the_configuration_says_by_then() {
+async fn all_instances_leave_despite_config_change() {
     let (_dir, count) = started_with_three(1);
     let balancer = FakeBalancer::new();
     for number in 0..3 {
@@ -98,7 +98,7 @@ async fn count_registered(balancer: &FakeBalancer) -> usize {
 }
 
 #[tokio::test]
-async fn the_probe_passes_where_all_do_and_says_which_does_not() {
+async fn probe_requires_all_instances_and_names_failure() {
     let (_dir, count) = started_with_three(3);
     let fake = FakeProber::new();
     let all = Probers::new(|_| fake.clone(), count.clone());

@@ -87,7 +87,7 @@ mod tests {
     use crate::masking::Masks;
 
     #[test]
-    fn a_value_is_erased_across_chunks_and_after_a_hole_or_invalid_text() {
+    fn erasure_handles_chunks_holes_and_invalid_text() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("env");
         let logs = dir.path().join("beside/instances/1/logs");

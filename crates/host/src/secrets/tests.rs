@@ -61,7 +61,7 @@ async fn checks_wait_until_each_secret_was_read_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_start_waits_for_all_missing_values_but_only_briefly_for_a_refresh() {
+async fn start_awaits_missing_values_but_limits_refresh_wait() {
     let dir = tempfile::tempdir().unwrap();
     let (secrets, source) = secrets(&dir, COUNT);
     secrets.before_start().await.unwrap();
@@ -91,7 +91,7 @@ async fn one_check_refreshes_all_old_values_in_the_background() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_reload_a_new_secret_goes_first_and_the_old_reader_stops() {
+async fn reload_prioritises_new_secret_and_stops_old_reader() {
     let dir = tempfile::tempdir().unwrap();
     let (old, old_source) = secrets(&dir, 50);
     old.before_start().await.unwrap();
@@ -106,7 +106,7 @@ async fn after_a_reload_a_new_secret_goes_first_and_the_old_reader_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_throttled_read_is_retried_at_once_and_a_refused_one_later() {
+async fn throttled_read_is_retried_at_once_and_a_refused_one_later() {
     let dir = tempfile::tempdir().unwrap();
     let (secrets, source) = secrets(&dir, 2);
     *source.faults.lock().unwrap() = vec![("/000", FaultKind::Throttled), ("/001", FaultKind::Permanent)];
@@ -121,7 +121,7 @@ async fn a_throttled_read_is_retried_at_once_and_a_refused_one_later() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cached_value_covers_for_a_failed_read_unless_the_cache_was_deleted() {
+async fn failed_read_uses_cache_unless_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let (secrets, source) = secrets(&dir, 1);
     secrets.check().await.unwrap();
@@ -131,11 +131,11 @@ async fn a_cached_value_covers_for_a_failed_read_unless_the_cache_was_deleted() 
     *source.faults.lock().unwrap() = vec![("/000", FaultKind::Transient); 2];
     secrets.before_start().await.unwrap();
     fs::remove_file(&secrets.reader.cache.file).unwrap();
-    secrets.before_start().await.expect_err("it has no value");
+    secrets.before_start().await.expect_err("the secret has no value");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_background_refresh_leaves_room_for_the_start_of_another_service() {
+async fn background_refresh_does_not_starve_other_starts() {
     let dir = tempfile::tempdir().unwrap();
     let (many, source) = secrets(&dir, COUNT);
     let root = dir.path().join("run");

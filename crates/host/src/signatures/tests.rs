@@ -127,7 +127,7 @@ impl Site {
 
 #[tokio::test]
 #[ignore = "needs ssh-keygen"]
-async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_once() {
+async fn only_distinct_signers_of_same_statement_count() {
     let Some(site) = Site::new() else { return };
     let ledger = Ledger::default();
     let ann = site.sign("ann", NAMESPACE, TEXT);

@@ -67,12 +67,12 @@ fn after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
 }
 
 #[test]
-fn a_dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
+fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
     use Availability::{In, Out, Unknown};
     for (seen, is, why) in [
         (sighting(In, Some("a"), None), true, "it is in service"),
         (sighting(Out, Some("a"), Some(true)), true, "it is healthy, and on its way into service"),
-        (sighting(Out, None, None), true, "nothing is to run there"),
+        (sighting(Out, None, None), true, "the host should run nothing"),
         (sighting(Unknown, None, None), false, "it has not been observed yet"),
         (sighting(Unknown, Some("a"), None), false, "it was just found"),
         (sighting(Out, Some("a"), None), false, "it starts"),
@@ -84,7 +84,7 @@ fn a_dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
 }
 
 #[tokio::test]
-async fn it_waits_for_all_dependencies_and_names_them() {
+async fn start_waits_for_and_lists_all_dependencies() {
     let (order, senders) = after(&["cache", "db"], LONG);
     let notify = Arc::new(Notify::new());
     let (messages, mut received) = watch::channel(String::new());
@@ -99,17 +99,17 @@ async fn it_waits_for_all_dependencies_and_names_them() {
         }
     });
     let both = received.wait_for(|text| text.starts_with("cache and db to be healthy, for at most 3"));
-    timeout(TIMEOUT, both).await.expect("it names its dependencies").expect("it waits");
+    timeout(TIMEOUT, both).await.expect("both dependencies should be listed").expect("still waiting");
     senders[0].send_replace(Some(sighting(Availability::In, Some("a"), None)));
     let one = received.wait_for(|text| text.starts_with("db to be healthy, for "));
-    timeout(TIMEOUT, one).await.expect("it names the remaining dependency").expect("it waits");
+    timeout(TIMEOUT, one).await.expect("one dependency should remain").expect("still waiting");
     assert!(!waiting.is_finished());
     senders[1].send_replace(Some(sighting(Availability::Out, Some("a"), Some(true))));
-    timeout(TIMEOUT, waiting).await.expect("it goes on").unwrap();
+    timeout(TIMEOUT, waiting).await.expect("the wait should end").unwrap();
 }
 
 #[tokio::test]
-async fn it_does_not_wait_for_ever() {
+async fn dependency_wait_times_out() {
     let (order, _senders) = after(&["db"], Duration::from_millis(30));
     let ledger = serving();
     let supervisor = FakeSupervisor::new();
@@ -129,10 +129,10 @@ async fn a_running_or_undeployed_service_does_not_wait() {
     ] {
         let (order, _senders) = after(&["db"], LONG);
         let waited = order.wait(&ledger, &supervisor, |_| ());
-        timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("it waits although {why}"));
+        timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("still waiting although {why}"));
     }
     let (alone, _) = after(&[], LONG);
     timeout(TIMEOUT, alone.wait(&serving(), &FakeSupervisor::new(), |_| ()))
         .await
-        .expect("it has no dependencies");
+        .expect("no dependencies to wait for");
 }

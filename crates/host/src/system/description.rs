@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_new_configuration_replaces_only_the_old_systems_files() {
+    fn new_configuration_replaces_only_the_old_systems_files() {
         let root = tempfile::tempdir().unwrap();
         let [merged, host, old, new] = ["merged", "host", "old", "new"].map(|name| root.path().join(name));
         for (dir, names) in [(&host, &["a", "gone", "own"][..]), (&old, &["a", "gone"]), (&new, &["a"])] {

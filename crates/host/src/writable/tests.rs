@@ -51,7 +51,7 @@ impl Site {
 }
 
 #[test]
-fn writable_folders_start_empty_and_persistent_ones_are_kept_and_shared() {
+fn writable_folders_reset_and_persistent_ones_survive() {
     let site = Site::new();
     let files = ["app.rb", "storage/logs/old.log", "storage/app/public/.keep"];
     let [one, two] =

@@ -1,8 +1,8 @@
 //! The store of system releases, with real Nix and `ssh-keygen`. Run by `cargo xtask nix`.
 
-#[path = "../../../adapters/nixstore/tests/real/nixery.rs"]
+#[path = "../../../adapters/nixstore/tests/real/test_nix.rs"]
 #[allow(dead_code)]
-mod nixery;
+mod test_nix;
 mod nixos;
 mod scripts;
 mod site;

@@ -17,7 +17,7 @@ use ports::{
 };
 
 use crate::{
-    nixery::{Nixery, Recipe},
+    test_nix::{TestNix, Recipe},
     site::{Site, assert_fails, signature_rule},
 };
 
@@ -29,8 +29,8 @@ fn system() -> Recipe {
 }
 
 /// Each member is a name, a path, and the path whose digest is recorded for it.
-async fn index(nixery: &Nixery, members: &[(&str, &str, &str)]) -> String {
-    let store = Store::open(Options { store_dir: nixery.store_dir(), ..Options::of(&nixery.path("client")) })
+async fn index(nix: &TestNix, members: &[(&str, &str, &str)]) -> String {
+    let store = Store::open(Options { store_dir: nix.store_dir(), ..Options::of(&nix.path("client")) })
         .unwrap();
     let mut index = Index::default();
     for &(name, path, hashed) in members {
@@ -43,12 +43,12 @@ async fn index(nixery: &Nixery, members: &[(&str, &str, &str)]) -> String {
 }
 
 #[tokio::test]
-async fn systems_and_services_are_told_apart_in_the_store_and_in_a_cache() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, WEB);
-    for make in [Nixery::offer, Nixery::build] {
-        let path = make(&nixery, &system());
-        let service = make(&nixery, &Recipe::default());
+async fn systems_and_services_are_distinguished() {
+    let nix = TestNix::new();
+    let site = Site::new(&nix, WEB);
+    for make in [TestNix::offer, TestNix::build] {
+        let path = make(&nix, &system());
+        let service = make(&nix, &Recipe::default());
         assert_fails(site.stores.resolve(&path).await, "is a system release");
         assert_fails(site.store().resolve(&service).await, "is a service's release");
         assert_fails(site.stage(&system_release(&service).unwrap()).await, "is a service's release");
@@ -59,33 +59,33 @@ async fn systems_and_services_are_told_apart_in_the_store_and_in_a_cache() {
 }
 
 #[tokio::test]
-async fn a_host_fetches_only_its_member_and_one_signature_covers_it() {
-    let nixery = Nixery::new();
-    let [web, db] = [(); 2].map(|()| nixery.build(&system()));
-    let path = index(&nixery, &[("web", &web, &web), ("db", &db, &web)]).await;
+async fn host_fetches_only_its_member_and_one_signature_covers_it() {
+    let nix = TestNix::new();
+    let [web, db] = [(); 2].map(|()| nix.build(&system()));
+    let path = index(&nix, &[("web", &web, &web), ("db", &db, &web)]).await;
     for path in [&web, &db, &path] {
-        nixery.sign(path, "cache-1");
-        nixery.publish(path);
+        nix.sign(path, "cache-1");
+        nix.publish(path);
     }
-    nixery.forget();
-    let site = Site::new(&nixery, &format!("{WEB}\n{}", signature_rule(&nixery)));
+    nix.forget();
+    let site = Site::new(&nix, &format!("{WEB}\n{}", signature_rule(&nix)));
     assert_fails(site.stores.resolve(&path).await, "is a system release");
     let release = site.resolve(&path).await;
     assert_fails(site.stage(&release).await, model::signature::UNSIGNED);
-    site.sign(&nixery, "web", &release).await;
+    site.sign(&nix, "web", &release).await;
     assert_fails(site.system().verify(&release).await, "0 of 1 people signed");
-    site.sign(&nixery, "@system", &release).await;
+    site.sign(&nix, "@system", &release).await;
     assert_eq!(site.stage(&release).await.unwrap().as_ref(), Some(&web));
-    assert!(!nixery.is_valid(&db));
+    assert!(!nix.is_valid(&db));
 
-    nixery.run("chmod", &["-x", &format!("{web}/bin/migrate")]);
+    nix.run("chmod", &["-x", &format!("{web}/bin/migrate")]);
     // Staging does not read the files, until verification has found the damage.
     site.stage(&release).await.unwrap();
     assert_fails(site.system().verify(&release).await, "is damaged");
     site.stage(&release).await.unwrap();
     site.system().verify(&release).await.unwrap();
 
-    let named = |name: &str| Site::new(&nixery, &WEB.replace("web", name));
+    let named = |name: &str| Site::new(&nix, &WEB.replace("web", name));
     assert_eq!(named("mail").stage(&release).await.unwrap(), None);
     assert_fails(named("db").stage(&release).await, "but the index says");
     assert_fails(named("db").system().verify(&release).await, "but the index says");
@@ -108,58 +108,58 @@ impl PeerSource for Parcels {
 
 #[tokio::test]
 async fn uploaded_members_survive_collection_and_reach_their_hosts() {
-    let nixery = Nixery::new();
-    let [web, db, mail] = [(); 3].map(|()| nixery.build(&system()));
-    let path = index(&nixery, &[("web", &web, &web), ("db", &db, &db), ("mail", &mail, &mail)]).await;
+    let nix = TestNix::new();
+    let [web, db, mail] = [(); 3].map(|()| nix.build(&system()));
+    let path = index(&nix, &[("web", &web, &web), ("db", &db, &db), ("mail", &mail, &mail)]).await;
     let releases = [&db, &web, &mail, &path].map(|path| system_release(path).unwrap());
-    let parcel = |release: &Release| Box::new(File::create(nixery.path(release.id.as_str())).unwrap());
+    let parcel = |release: &Release| Box::new(File::create(nix.path(release.id.as_str())).unwrap());
     for release in &releases {
-        let key = nixery.path("cache-1.sec");
-        let local = LocalClosure::open(&release.source, Some(&key), &nixery.path("client")).await.unwrap();
+        let key = nix.path("cache-1.sec");
+        let local = LocalClosure::open(&release.source, Some(&key), &nix.path("client")).await.unwrap();
         local
             .write_parcel(std::slice::from_ref(&release.source), parcel(release), Progress::ignored())
             .await
             .unwrap();
     }
-    let parcels = |site: &Site| Arc::new(Parcels { dir: nixery.path(""), store: site.store().clone() });
-    let seed = Site::new(&nixery, WEB);
+    let parcels = |site: &Site| Arc::new(Parcels { dir: nix.path(""), store: site.store().clone() });
+    let seed = Site::new(&nix, WEB);
     for release in &releases {
-        nixery.forget();
+        nix.forget();
         parcels(&seed).fetch(&ServiceName::system(), release, &Progress::ignored()).await.unwrap();
         seed.system().collect(&BTreeSet::new(), &BTreeSet::new()).await.unwrap();
     }
     for release in &releases {
         seed.store().parcels().export(&release.id, Extent::Whole, parcel(release)).await.unwrap();
     }
-    fs::remove_dir_all(nixery.path("state")).unwrap();
-    nixery.forget();
+    fs::remove_dir_all(nix.path("state")).unwrap();
+    nix.forget();
 
-    let site = Site::new(&nixery, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
+    let site = Site::new(&nix, &format!("{}\nsystem.sources = ['upload']", WEB.replace("web", "db")));
     let uploaded = Release { source: releases[3].id.upload_source(), ..releases[3].clone() };
     let store = site.open(&Ledger::default(), Some(parcels(&site)));
     assert_eq!(store.stage(&uploaded, &Progress::ignored()).await.unwrap(), Some(db));
     store.verify(&uploaded).await.unwrap();
-    assert!(!nixery.is_valid(&web));
+    assert!(!nix.is_valid(&web));
 }
 
 #[tokio::test]
 async fn members_go_with_their_index_unless_they_are_pinned() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, WEB);
+    let nix = TestNix::new();
+    let site = Site::new(&nix, WEB);
     let mut ids = Vec::new();
-    let paths = [(); 5].map(|()| nixery.build(&system()));
+    let paths = [(); 5].map(|()| nix.build(&system()));
     for path in &paths[..4] {
-        let release = site.resolve(&index(&nixery, &[("web", path, path)]).await).await;
+        let release = site.resolve(&index(&nix, &[("web", path, path)]).await).await;
         site.stage(&release).await.unwrap();
         ids.push(release.id);
     }
     let store = site.system();
-    let left = || paths.each_ref().map(|path| nixery.is_valid(path));
+    let left = || paths.each_ref().map(|path| nix.is_valid(path));
     store.pin(&[paths[1].clone(), paths[4].clone()].into()).await.unwrap();
     store.collect(&[ids[0].clone()].into(), &BTreeSet::new()).await.unwrap();
-    nixery.forget();
+    nix.forget();
     assert_eq!(left(), [true, true, false, true, true]);
     store.pin(&[paths[1].clone(), paths[2].clone()].into()).await.unwrap();
-    nixery.forget();
+    nix.forget();
     assert_eq!(left(), [true, true, false, true, false]);
 }

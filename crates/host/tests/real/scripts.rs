@@ -18,14 +18,14 @@ use ports::{
 };
 
 use crate::{
-    nixery::{Nixery, text},
+    test_nix::{TestNix, text},
     site::{Site, assert_fails, signature_rule},
 };
 
 const SCRIPT: &str = "system.kind = 'script'";
 
-fn release(nixery: &Nixery, name: &str, programs: &[&str]) -> String {
-    let root = nixery.path(name);
+fn release(nix: &TestNix, name: &str, programs: &[&str]) -> String {
+    let root = nix.path(name);
     fs::create_dir_all(root.join("bin")).unwrap();
     for program in programs {
         let script = format!("#!/bin/sh\n# {name}\n");
@@ -35,11 +35,11 @@ fn release(nixery: &Nixery, name: &str, programs: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn a_script_release_is_private_never_migrates_and_is_repaired() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, SCRIPT);
-    let source = release(&nixery, "one", &["apply", "migrate"]);
-    fs::write(nixery.path("one/deployinator.toml"), "not a manifest").unwrap();
+async fn script_release_is_private_never_migrates_and_is_repaired() {
+    let nix = TestNix::new();
+    let site = Site::new(&nix, SCRIPT);
+    let source = release(&nix, "one", &["apply", "migrate"]);
+    fs::write(nix.path("one/deployinator.toml"), "not a manifest").unwrap();
     let release = site.resolve(&source).await;
     assert!(!release.migrates && release.schema.is_none());
     let root = site.system().root(&site.stage(&release).await.unwrap().unwrap());
@@ -47,7 +47,7 @@ async fn a_script_release_is_private_never_migrates_and_is_repaired() {
     assert_fails(sources::check(&site.settings, &"web".parse().unwrap(), text(&root), false), "only root");
 
     let apply = root.join("bin/apply");
-    nixery.run("chmod", &["-R", "u+w", text(&root)]);
+    nix.run("chmod", &["-R", "u+w", text(&root)]);
     fs::write(&apply, "changed").unwrap();
     site.system().verify(&release).await.unwrap();
     assert_eq!(fs::read_to_string(apply).unwrap(), "#!/bin/sh\n# one\n");
@@ -55,14 +55,14 @@ async fn a_script_release_is_private_never_migrates_and_is_repaired() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, SCRIPT);
-    let archive = nixery.path("one.tar.zst");
-    let system = release(&nixery, "one", &["apply"]);
-    let service = release(&nixery, "web", &["serve"]);
+    let nix = TestNix::new();
+    let site = Site::new(&nix, SCRIPT);
+    let archive = nix.path("one.tar.zst");
+    let system = release(&nix, "one", &["apply"]);
+    let service = release(&nix, "web", &["serve"]);
     dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
-        let unpacked = nixery.path("home/release");
+        let unpacked = nix.path("home/release");
         atomicfile::remove_tree(&unpacked).expect("the test owns this folder");
         let local = atomicfile::blocking(|| match path.is_file() {
             true => LocalRelease::from_file(path, &unpacked, target, &Default::default(), drop),
@@ -76,24 +76,24 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     assert_eq!(site.stage(&uploaded).await.unwrap().unwrap(), site.resolve(&system).await.id.as_str());
     assert_fails(upload(&archive, Target::Service).await, "for `deployinator system push PATH`");
     assert_fails(upload(Path::new(&service), Target::Service).await, "for `deployinator push`");
-    assert_fails(upload(&nixery.path("web/bin/serve"), Target::System).await, "a single executable");
+    assert_fails(upload(&nix.path("web/bin/serve"), Target::System).await, "a single executable");
     assert_fails(site.store().resolve(&service).await, "for `deployinator push`");
 }
 
 #[tokio::test]
 async fn new_rules_apply_only_to_releases_that_have_not_run() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, SCRIPT);
-    let old = release(&nixery, "old", &["apply"]);
-    let other = release(&nixery, "other", &["apply"]);
+    let nix = TestNix::new();
+    let site = Site::new(&nix, SCRIPT);
+    let old = release(&nix, "old", &["apply"]);
+    let other = release(&nix, "other", &["apply"]);
     let old = site.resolve(&old).await;
     let other = site.resolve(&other).await;
     for release in [&old, &other] {
         site.stage(release).await.unwrap();
     }
-    let rules = format!("{SCRIPT}\nsystem.sources = ['upload']\n{}", signature_rule(&nixery));
+    let rules = format!("{SCRIPT}\nsystem.sources = ['upload']\n{}", signature_rule(&nix));
     let ledger = Ledger { current: Some(old.clone()), ..Ledger::default() };
-    let store = Site::new(&nixery, &rules).open(&ledger, None);
+    let store = Site::new(&nix, &rules).open(&ledger, None);
     store.stage(&old, &Progress::ignored()).await.unwrap();
     assert_fails(store.stage(&other, &Progress::ignored()).await, "outside system.sources");
     assert_fails(store.verify(&other).await, "0 of 1 people signed");
@@ -101,11 +101,11 @@ async fn new_rules_apply_only_to_releases_that_have_not_run() {
 
 #[tokio::test]
 async fn collection_keeps_the_named_releases_and_systems() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, SCRIPT);
+    let nix = TestNix::new();
+    let site = Site::new(&nix, SCRIPT);
     let mut ids = Vec::new();
     for name in ["a", "b", "c"] {
-        let release = site.resolve(&release(&nixery, name, &["apply"])).await;
+        let release = site.resolve(&release(&nix, name, &["apply"])).await;
         site.stage(&release).await.unwrap();
         ids.push(release.id);
     }
@@ -114,14 +114,14 @@ async fn collection_keeps_the_named_releases_and_systems() {
 }
 
 #[tokio::test]
-async fn a_leader_without_a_system_resolves_both_kinds_for_a_channel() {
-    let nixery = Nixery::new();
-    let site = Site::new(&nixery, "");
+async fn leader_without_a_system_resolves_both_kinds_for_a_channel() {
+    let nix = TestNix::new();
+    let site = Site::new(&nix, "");
     let system = ServiceName::system();
     let path = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-nixos-system";
-    for (source, id) in [(&*release(&nixery, "one", &["apply"]), "dir-"), (path, "mxgj")] {
+    for (source, id) in [(&*release(&nix, "one", &["apply"]), "dir-"), (path, "mxgj")] {
         let found = site.stores.look_up(&system, source, Duration::ZERO).await.unwrap().unwrap();
         assert!(found.id.as_str().starts_with(id) && found.source == source, "{found:?}");
     }
-    assert!(!nixery.path("state/system").exists());
+    assert!(!nix.path("state/system").exists());
 }

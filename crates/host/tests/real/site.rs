@@ -20,7 +20,7 @@ use ports::{
 };
 use tokio::sync::watch;
 
-use crate::nixery::{Nixery, text};
+use crate::test_nix::{TestNix, text};
 
 struct NoServers;
 
@@ -39,11 +39,11 @@ pub(crate) struct Site {
 
 impl Site {
     /// A host whose services use Nix, with `more` settings.
-    pub(crate) fn new(nixery: &Nixery, more: &str) -> Self {
-        let state = nixery.path("state");
-        let dir = nixery.store_dir();
-        let cache = nixery.cache();
-        let key = &nixery.key;
+    pub(crate) fn new(nix: &TestNix, more: &str) -> Self {
+        let state = nix.path("state");
+        let dir = nix.store_dir();
+        let cache = nix.cache();
+        let key = &nix.key;
         let own = format!(
             "agent.state_dir = {state:?}\ncluster.name = 'prod'\n{more}\n[store]\nkind = 'nix'\nkeep_releases = 2\n\
              store_dir = {dir:?}\nsubstituters = [{cache:?}]\ntrusted_public_keys = [{key:?}]"
@@ -77,15 +77,15 @@ impl Site {
     }
 
     /// Signs a statement about `service` with the key of [`signature_rule`], and submits it as a signature for the system.
-    pub(crate) async fn sign(&self, nixery: &Nixery, service: &str, release: &Release) {
+    pub(crate) async fn sign(&self, nix: &TestNix, service: &str, release: &Release) {
         let id = release.id.as_str();
-        let file = nixery.path(service);
+        let file = nix.path(service);
         let content = self.stores.content_to_sign(&release.id).await.unwrap();
         fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
             .unwrap();
-        nixery.run(
+        nix.run(
             "ssh-keygen",
-            &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nixery.path("ann")), text(&file)],
+            &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nix.path("ann")), text(&file)],
         );
         let signature =
             Signature { content, armored: fs::read_to_string(file.with_extension("sig")).unwrap().into() };
@@ -99,10 +99,10 @@ impl Site {
 }
 
 /// Creates a key, and returns the setting that requires its signature.
-pub(crate) fn signature_rule(nixery: &Nixery) -> String {
-    let signers = nixery.path("signers");
-    nixery.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", text(&nixery.path("ann"))]);
-    let line = format!("ann {}", fs::read_to_string(nixery.path("ann.pub")).unwrap());
+pub(crate) fn signature_rule(nix: &TestNix) -> String {
+    let signers = nix.path("signers");
+    nix.run("ssh-keygen", &["-t", "ed25519", "-N", "", "-f", text(&nix.path("ann"))]);
+    let line = format!("ann {}", fs::read_to_string(nix.path("ann.pub")).unwrap());
     atomicfile::replace(&signers, line.as_bytes(), atomicfile::PUBLIC).unwrap();
     format!("system.signatures = {{ people = 1, signers = {signers:?} }}")
 }

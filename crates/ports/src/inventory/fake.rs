@@ -101,7 +101,7 @@ mod tests {
 
     fn listed(host: &str) -> Listed {
         Listed {
-            host: host.parse().expect("the test's own name"),
+            host: host.parse().expect("valid name"),
             address: ([127, 0, 0, 1], 7400).into(),
             zone: None,
             launched: 0,

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_service_answers_as_it_is_told_to() {
+    fn fake_returns_scripted_results() {
         let prober = FakeProber::new();
         let spec = ProbeSpec::Tcp { timeout: Duration::from_secs(1) };
         let one = ([127, 0, 0, 1], 1).into();

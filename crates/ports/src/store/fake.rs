@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn release(number: usize, migrates: bool) -> Release {
-        let id = format!("r{number}").parse().expect("the test's own id");
+        let id = format!("r{number}").parse().expect("valid id");
         Release {
             id,
             source: format!("/source/{number}"),
@@ -209,7 +209,7 @@ mod tests {
             3
         }
         async fn add(&self, migrates: bool) -> String {
-            let mut made = self.made.lock().expect("no test panics while it counts");
+            let mut made = self.made.lock().expect("lock poisoned");
             *made += 1;
             let release = release(*made, migrates);
             self.store.offer(&release);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn fails_as_scripted_and_does_nothing_then() {
+    fn scripted_failure_has_no_effect() {
         let store = FakeStore::new(2);
         let release = release(1, false);
         store.offer(&release);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_source_that_holds_another_release_now_is_not_staged() {
+    fn changed_source_is_not_staged() {
         let store = FakeStore::new(2);
         let old = release(1, false);
         store.offer(&Release { source: old.source.clone(), ..release(2, false) });

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gets_the_new_content_and_mode_and_an_open_reader_keeps_the_old() {
+    fn replace_sets_content_and_mode_atomically() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         replace(&path, b"old", PUBLIC).unwrap();
@@ -141,7 +141,8 @@ mod tests {
     #[test]
     fn only_old_temporary_files_are_leftovers() {
         let dir = tempfile::tempdir().unwrap();
-        let (service, skipped) = (dir.path().join("service"), dir.path().join("service/deeper"));
+        let service = dir.path().join("service");
+        let skipped = dir.path().join("service/deeper");
         let file = |path: PathBuf, age: Duration| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             File::create(&path).unwrap().set_modified(SystemTime::now() - age).unwrap();

@@ -50,7 +50,7 @@ fn days_without_hours_are_whole_and_adjacent_periods_merge() {
 }
 
 #[test]
-fn a_period_past_midnight_belongs_to_the_day_on_which_it_begins() {
+fn period_past_midnight_belongs_to_the_day_on_which_it_begins() {
     let night = Window { zone: None, ..window("Sat 23:00-01:00", "") };
     check(&night, "2026-01-10T00:30Z", "22h 30m until Sat 2026-01-10 23:00 UTC");
     check(&night, "2026-01-11T00:30Z", "open for 30m");
@@ -90,7 +90,7 @@ fn a_day_can_begin_without_a_midnight() {
 }
 
 #[test]
-fn closed_dates_are_local_and_also_close_the_nights_that_begin_on_them() {
+fn closed_dates_are_local_and_cover_overnight_periods() {
     let nights = closed_on("2026-12-24..2026-12-26", window("22:00-02:00", BERLIN));
     check(&nights, "2026-12-23T23:00+01", "open for 1h");
     check(&nights, "2026-12-24T00:00+01", "94h until Sun 2026-12-27 22:00 Europe/Berlin");

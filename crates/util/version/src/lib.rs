@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs git"]
-    fn only_our_repository_gives_a_commit_and_the_next_one_changes_a_tracked_file() {
+    fn commit_is_tracked_only_in_our_repository() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("crates/util/version");
         fs::create_dir_all(&folder).unwrap();

@@ -21,7 +21,7 @@ fn applied(old: &str, new: &str, is_balancer_reloaded: bool) -> config::Service 
 }
 
 #[test]
-fn a_reload_adds_corrects_and_removes_a_check_or_program_balancer() {
+fn reload_adds_updates_and_removes_balancers() {
     let other_port = CHECK.replace("8999", "8998");
     for (old, new, is_applied) in [
         ("", CHECK, true),
@@ -42,7 +42,7 @@ fn a_reload_adds_corrects_and_removes_a_check_or_program_balancer() {
 }
 
 #[test]
-fn the_responder_stays_with_a_service_whose_new_address_is_pending() {
+fn responder_keeps_address_while_change_is_pending() {
     let old = format!("port = 9000\n{CHECK}");
     assert_eq!(applied(&old, &format!("{old}\naddress = '127.0.0.9'"), true), table(&old).settings);
 }

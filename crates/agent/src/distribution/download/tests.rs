@@ -76,7 +76,7 @@ fn content(parcel: &Parcel) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_ancestor_supplies_only_the_pieces_that_a_faulty_parent_did_not() {
+async fn download_resumes_from_next_ancestor() {
     for fault in
         [Fault::WrongManifest, Fault::WrongPiece, Fault::Stalls, Fault::WaitsForever, Fault::Disconnects]
     {
@@ -96,7 +96,7 @@ async fn the_next_ancestor_supplies_only_the_pieces_that_a_faulty_parent_did_not
 }
 
 #[tokio::test(start_paused = true)]
-async fn pieces_are_passed_on_before_the_download_ends_and_its_failure_reaches_the_child() {
+async fn pieces_and_failures_stream_to_children() {
     let dir = tempfile::tempdir().unwrap();
     let (original, seed) = seeded(dir.path()).await;
     let parent = TestPeer { registry: Arc::default(), ..seed.clone() };

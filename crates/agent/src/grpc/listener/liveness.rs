@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_connection_is_closed_after_it_had_time_to_answer_a_ping() {
+    async fn silent_connection_closes_after_ping_timeout() {
         let mut liveness = connected(&Suspendable::default());
         assert!(!closes_within(&mut liveness, 9).await);
         liveness.received();

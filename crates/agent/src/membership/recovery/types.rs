@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_forming_or_has_joined_another_cluster_cannot_recover() {
+    fn forming_or_foreign_host_cannot_recover() {
         let founding = |gives_way: Option<&str>| RecoveryRequest {
             from: "c1".parse().unwrap(),
             backup: None,

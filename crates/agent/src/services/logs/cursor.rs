@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_leaves_and_returns_resumes_from_its_position() {
+    fn host_that_leaves_and_returns_resumes_from_its_position() {
         let h1 = "h1".parse().unwrap();
         let h2 = "h2".parse().unwrap();
         let mut all = Cursors::new(&[place("h1", 10)]);

@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_instance_that_starts_during_a_follow_is_sent_from_its_first_line() {
+    async fn follow_includes_new_instance_from_first_line() {
         let service = tempfile::tempdir().unwrap();
         write_log(&service, 0, "one\n");
         let own = logs_in(&service);

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nix_store_needs_nix_but_no_access_to_the_state_directory() {
+    fn nix_store_needs_nix_but_no_access_to_the_state_directory() {
         let folder = tempfile::tempdir().unwrap();
         let closed = folder.path().join("closed");
         fs::create_dir(&closed).unwrap();

@@ -45,7 +45,7 @@ async fn shown(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
     let mut shown = Vec::new();
     let last = format!("{} {} {}", until.0, until.1, until.2);
     while shown.last() != Some(&last) {
-        match logs.next().await.unwrap().expect("the stream follows") {
+        match logs.next().await.unwrap().expect("the stream should stay open") {
             Step::Item(Item::Lines(of)) => {
                 let line = |line: &LogLine| format!("{} {} {}", of.host, of.attempt, line.next);
                 shown.extend(of.lines.iter().map(line));
@@ -60,7 +60,7 @@ async fn shown(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
+async fn failover_resumes_logs_without_duplicates() {
     let first = vec![
         reached(place("h1", 2, 10)),
         reached(place("h2", 1, u64::MAX)),
@@ -87,7 +87,7 @@ async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
 }
 
 #[tokio::test]
-async fn after_a_gap_the_place_is_where_it_ends_even_if_that_is_further_back() {
+async fn gap_moves_position_even_backwards() {
     let first = vec![
         reached(place("h1", 2, 0)),
         lines("h1", 2, &[90]),
@@ -104,7 +104,7 @@ async fn after_a_gap_the_place_is_where_it_ends_even_if_that_is_further_back() {
 }
 
 #[tokio::test]
-async fn without_follow_the_end_is_the_end() {
+async fn logs_end_without_follow() {
     let live = agent(vec![reached(place("h1", 2, 0)), lines("h1", 2, &[5])]).await;
     let client = Client::new(vec![live.address().clone()]);
     let request = LogsRequest { follow: false, after: vec![place("h1", 2, 0)], ..request() };

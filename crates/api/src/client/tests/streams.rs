@@ -25,7 +25,7 @@ fn ended() -> StreamStep<WatchItem> {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
+async fn watch_fails_over_without_gaps_or_duplicates() {
     let first = FakeAgent::start(Script {
         watches: [vec![send_event(8), send_event(9), StreamStep::Fail(None)]].into(),
         ..Script::default()
@@ -48,7 +48,7 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Item(_) => (),
             Step::Lost(attempt) => lost.push(attempt),
-            Step::Waiting(waits) => panic!("it was taken up at once, and yet {waits:?}"),
+            Step::Waiting(waits) => panic!("unexpected wait: {waits:?}"),
         }
     }
     assert_eq!(seen, [8, 9, 10]);
@@ -74,14 +74,14 @@ async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
 }
 
 #[tokio::test]
-async fn an_agent_that_is_slow_to_take_a_watch_up_keeps_nobody_from_the_next_one() {
+async fn slow_agent_does_not_block_watch_failover() {
     let slow = FakeAgent::start(Script { silent: true, ..Script::default() }).await;
     let next = FakeAgent::start(Script { watches: [vec![ended()]].into(), ..Script::default() }).await;
     follow_to_the_end(&client(&[slow.address(), next.address()]), None).await;
 }
 
 #[tokio::test]
-async fn a_fleet_that_has_accepted_a_push_is_waited_for_and_not_taken_for_a_wrong_address() {
+async fn watch_waits_for_fleet_that_accepted_push() {
     let agent = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[agent.address()]);
     client.push(push()).await.unwrap();
@@ -89,14 +89,14 @@ async fn a_fleet_that_has_accepted_a_push_is_waited_for_and_not_taken_for_a_wron
 }
 
 #[tokio::test]
-async fn an_agent_that_has_yet_to_see_a_rollout_is_waited_for() {
+async fn watch_waits_for_lagging_agent() {
     let agent =
         FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
     follow_to_the_end(&client(&[agent.address()]), Some(&agent)).await;
 }
 
 #[tokio::test]
-async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
+async fn lagging_agent_is_not_reported_as_no_quorum() {
     let agent =
         FakeAgent::start(Script { no_watch: Some(refusal::behind("not yet")), ..Script::default() }).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
@@ -111,7 +111,7 @@ async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
 }
 
 #[tokio::test]
-async fn a_gap_is_handed_on() {
+async fn gap_is_forwarded_to_caller() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
     let plays = vec![StreamStep::Send(WatchItem::Gap(gap)), send_event(20), ended()];
     let agent = FakeAgent::start(Script { watches: [plays].into(), ..Script::default() }).await;
@@ -120,7 +120,7 @@ async fn a_gap_is_handed_on() {
 }
 
 #[tokio::test]
-async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
+async fn failed_watch_lists_every_attempt() {
     let agent = FakeAgent::start(Script {
         watches: [vec![send_event(8), StreamStep::Fail(None)]].into(),
         ..Script::default()
@@ -132,7 +132,7 @@ async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
     let error = watch.next().await.unwrap_err();
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(error.to_string().starts_with("watch r7 of web: no agent answers: "), "{error}");
-    assert_eq!(watch.next().await.unwrap(), None, "something followed an error");
+    assert_eq!(watch.next().await.unwrap(), None, "the stream should end after an error");
 }
 
 #[tokio::test]
@@ -154,7 +154,7 @@ fn picture(stale: bool) -> StreamStep<WatchItem> {
 }
 
 #[tokio::test]
-async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
+async fn watch_fails_over_to_agent_with_quorum() {
     let without = vec![send_event(8), picture(true), StreamStep::KeepOpen];
     let one = FakeAgent::start(Script { watches: [without].into(), ..Script::default() }).await;
     let with = vec![picture(false), send_event(9), ended()];
@@ -185,18 +185,18 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     let error = loop {
         match watch.next().await {
             Ok(Some(Step::Waiting(waits))) => waited.push(waits),
-            Ok(step) => assert!(step.is_some(), "the watch ended without a word"),
+            Ok(step) => assert!(step.is_some(), "the watch ended without an error"),
             Err(error) => break error,
         }
     };
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(error.to_string().contains("no quorum: h2 is away"), "{error}");
-    assert!(TIMEOUTS.quorum <= began.elapsed(), "gave up after {:?}", began.elapsed());
+    assert!(began.elapsed() >= TIMEOUTS.quorum, "gave up after {:?}", began.elapsed());
     assert!(waited.iter().all(|waits| waits.left.is_some()) && !waited.is_empty(), "{waited:?}");
 }
 
 #[tokio::test]
-async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
+async fn patient_watch_survives_lost_quorum() {
     let first = vec![send_event(8), picture(true), StreamStep::KeepOpen];
     let last = vec![picture(false), send_event(9), ended()];
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
@@ -212,7 +212,7 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
             Step::Waiting(waits) => {
                 assert_eq!(waits.left, None);
                 // Restore the quorum only after a watch with the normal timeout would have failed.
-                back.script().watches.extend(last.take_if(|_| TIMEOUTS.quorum < waits.lasted));
+                back.script().watches.extend(last.take_if(|_| waits.lasted > TIMEOUTS.quorum));
             }
             Step::Item(_) | Step::Lost(_) => (),
         }
@@ -221,7 +221,7 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
 }
 
 #[tokio::test]
-async fn a_stream_that_was_silent_for_long_is_taken_up_again_with_patience() {
+async fn long_idle_stream_retries_reconnecting() {
     let event = |revision| StreamStep::Send(EventItem::Event(event(revision)));
     let first = vec![event(8), StreamStep::Fail(None)];
     let silent = vec![StreamStep::Silence(2 * TIMEOUTS.stream), StreamStep::Fail(None)];

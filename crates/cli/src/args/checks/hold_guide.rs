@@ -13,8 +13,8 @@ use super::suggested_commands::{PROGRAM, quoted, root};
 
 /// An example of every hold, with and without a rollout. The names match those in the guide.
 pub(super) fn holds() -> Vec<Hold> {
-    let host: HostId = "h2".parse().expect("a name");
-    let release = || "RELEASE".parse().expect("a name");
+    let host: HostId = "h2".parse().expect("valid name");
+    let release = || "RELEASE".parse().expect("valid name");
     let reason = || "REASON".to_owned();
     let whys = vec![
         Why::LeaderLearning,
@@ -38,7 +38,7 @@ pub(super) fn holds() -> Vec<Hold> {
         },
         Why::BudgetSpent { out: vec![(host.clone(), reason())], limit: 1 },
         Why::BudgetSpent {
-            out: vec![(host.clone(), reason()), ("h3".parse().expect("a name"), reason())],
+            out: vec![(host.clone(), reason()), ("h3".parse().expect("valid name"), reason())],
             limit: 1,
         },
         Why::HostSilent { host: host.clone(), holds_slot: true },
@@ -56,13 +56,14 @@ pub(super) fn holds() -> Vec<Hold> {
         Why::Queued { behind: RolloutId(3) },
         Why::ConfigurationDiffers {
             key: "port".into(),
-            values: vec![("h1".parse().expect("a name"), "8080".into()), (host, "8081".into())],
+            values: vec![("h1".parse().expect("valid name"), "8080".into()), (host, "8081".into())],
         },
         Why::NoHosts,
     ];
     let of = |why: Why| {
         let hold = |rollout: Option<RolloutId>| {
-            let (service, abortable) = ("web".parse().expect("a name"), rollout.is_some());
+            let service = "web".parse().expect("valid name");
+            let abortable = rollout.is_some();
             Hold {
                 service,
                 rollout,
@@ -97,8 +98,8 @@ fn gate_holds() -> [Why; 9] {
 }
 
 fn system_holds() -> [Why; 6] {
-    let host = || "h2".parse().expect("a name");
-    let service = || "web".parse().expect("a name");
+    let host = || "h2".parse().expect("valid name");
+    let service = || "web".parse().expect("valid name");
     [
         SystemWait::ServicesFirst(service()),
         SystemWait::ServiceCapacity { service: service(), out: vec![host()] },
@@ -111,15 +112,15 @@ fn system_holds() -> [Why; 6] {
 }
 
 fn database_holds() -> Vec<Why> {
-    let host = || "h2".parse().expect("a name");
-    let service = || "web".parse().expect("a name");
-    let release = || "RELEASE".parse().expect("a name");
+    let host = || "h2".parse().expect("valid name");
+    let service = || "web".parse().expect("valid name");
+    let release = || "RELEASE".parse().expect("valid name");
     let restore = || Recovery {
         services: vec![service()],
         way_back: Some(WayBack::Restore(Restore::default())),
         ..Recovery::default()
     };
-    let job = || "cleanup".parse().expect("a name");
+    let job = || "cleanup".parse().expect("valid name");
     let blocked = |obstacle| Why::Blocked { obstacle };
     vec![
         blocked(Obstacle::OldRelease { host: host(), service: service(), release: release() }),
@@ -187,7 +188,7 @@ fn has_an_example(why: &Why) -> bool {
 }
 
 fn page() -> String {
-    fs::read_to_string(root().join("docs/guide/holds.md")).expect("the page of holds")
+    fs::read_to_string(root().join("docs/guide/holds.md")).expect("read the hold guide")
 }
 
 /// Returns the guide's section for a hold.
@@ -198,7 +199,7 @@ fn section(page: &str, name: &str) -> String {
 }
 
 #[test]
-fn every_section_says_what_its_hold_says() {
+fn guide_sections_match_hold_messages() {
     let page = page();
     let mut said: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for hold in holds().iter().filter(|hold| has_an_example(&hold.why)) {
@@ -218,7 +219,7 @@ fn every_section_says_what_its_hold_says() {
 }
 
 #[test]
-fn every_section_names_what_its_hold_tells_to_type() {
+fn guide_sections_include_suggested_commands() {
     let page = page();
     for hold in holds() {
         let name = hold.why.name();
@@ -244,7 +245,7 @@ fn is_command_word(word: &str) -> bool {
 }
 
 #[test]
-fn every_section_is_of_a_hold() {
+fn guide_has_no_section_for_unknown_hold() {
     let names: Vec<&str> = holds().iter().map(|hold| hold.why.name()).collect();
     for heading in page().lines().filter_map(|line| line.strip_prefix("## ")) {
         assert!(names.contains(&heading) || heading.contains(' '), "no hold is called {heading}");

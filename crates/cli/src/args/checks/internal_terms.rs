@@ -85,7 +85,7 @@ fn is_product_code(path: &Path) -> bool {
 }
 
 #[test]
-fn no_text_has_a_word_that_only_its_authors_know() {
+fn user_facing_text_has_no_internal_terms() {
     let calls = calls();
     assert!(calls.contains(&"RemoveHost".to_owned()), "{calls:?}");
     let mut sources = Vec::new();
@@ -129,7 +129,7 @@ fn the_command_line_names_no_page_of_the_repository() {
 }
 
 #[test]
-fn texts_are_told_from_comments_and_code() {
+fn string_scan_skips_comments_and_code() {
     let source = "// \"P1\"\nlet a = \"one \\\" P2\"; // P3\nlet b = ('\"', r#\"P4 \"x\"#);\n#[cfg(test)]\nmod tests { \"P5\" }";
     assert_eq!(literals(source), ["one \\\" P2", "P4 \"x"]);
     assert_eq!(

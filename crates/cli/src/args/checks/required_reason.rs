@@ -45,7 +45,7 @@ const COMMANDS: [(&str, Call); 35] = [
 ];
 
 #[test]
-fn a_command_requires_a_reason_where_its_call_owes_one() {
+fn reason_is_required_when_the_rpc_requires_it() {
     for (name, call) in COMMANDS {
         let mut command = &Arguments::command();
         for word in name.split(' ') {

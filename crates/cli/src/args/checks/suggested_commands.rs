@@ -147,7 +147,7 @@ fn parse_errors(commands: impl IntoIterator<Item = String>) -> Vec<String> {
 }
 
 #[test]
-fn what_would_end_a_hold_can_be_typed_as_it_is_said() {
+fn hold_remedies_are_valid_commands() {
     for hold in holds() {
         let advice = api::advised(&hold.ends_when());
         assert_eq!(parse_errors(quoted(&advice)), Vec::<String>::new(), "{}: {advice}", hold.why.name());
@@ -155,7 +155,7 @@ fn what_would_end_a_hold_can_be_typed_as_it_is_said() {
 }
 
 #[test]
-fn every_command_that_the_programs_name_is_one() {
+fn commands_in_messages_exist() {
     for path in sources() {
         let source = fs::read_to_string(&path).expect("a source");
         let named = quoted(&expand_strings(&source));
@@ -165,7 +165,7 @@ fn every_command_that_the_programs_name_is_one() {
 
 /// A suggested command must include the program name, so that it can be pasted.
 #[test]
-fn what_the_programs_tell_to_do_is_told_whole() {
+fn suggested_commands_are_complete() {
     let parser = Arguments::command();
     let verbs: Vec<&str> = parser.get_subcommands().map(clap::Command::get_name).collect();
     for path in sources() {
@@ -180,7 +180,7 @@ fn what_the_programs_tell_to_do_is_told_whole() {
 }
 
 #[test]
-fn every_command_that_the_pages_name_is_one() {
+fn commands_in_docs_exist() {
     let mut named = 0;
     for path in pages() {
         let page = fs::read_to_string(&path).expect("a page");

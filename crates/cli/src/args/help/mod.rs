@@ -106,8 +106,8 @@ fn overview_template(root: &Command, version: &'static str) -> StyledStr {
 mod tests {
     use super::*;
 
-    fn help(typed: &str) -> String {
-        let words = ["deployinator"].into_iter().chain(typed.split(' '));
+    fn help(input: &str) -> String {
+        let words = ["deployinator"].into_iter().chain(input.split(' '));
         parser("1.0.0").try_get_matches_from(words).expect_err("help ends the parsing").to_string()
     }
 
@@ -129,8 +129,8 @@ mod tests {
     #[test]
     fn only_the_overview_describes_the_global_options() {
         assert!(help("--help").contains("--agent-key <SHA256>"));
-        for typed in ["push --help", "push -h", "hosts --help", "hosts drain --help", "help hosts drain"] {
-            let text = help(typed);
+        for input in ["push --help", "push -h", "hosts --help", "hosts drain --help", "help hosts drain"] {
+            let text = help(input);
             assert!(!text.contains("--agent-key") && text.contains("For global options"), "{text}");
             assert!(text.contains("Examples:\n  deployinator "), "{text}");
         }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_replaces_the_one_before_and_is_for_its_owner_only() {
+    fn backup_replaces_file_with_private_mode() {
         use std::{fs, os::unix::fs::PermissionsExt as _};
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fleet.backup");

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_goes_before_what_the_environment_says() {
+    fn options_override_environment() {
         let github = [
             ("GITHUB_SHA", "1a2b"),
             ("GITHUB_SERVER_URL", "https://github.com"),
@@ -97,7 +97,7 @@ mod tests {
         let gitlab =
             [("CI_COMMIT_SHA", "3c4d"), ("CI_JOB_URL", "https://gitlab/1"), ("GITLAB_USER_LOGIN", "")];
         assert_eq!(provenance([None; 3], &gitlab), ["3c4d", "https://gitlab/1", ""]);
-        assert_eq!(provenance([None; 3], &github[..3]), ["1a2b", "", ""], "half an address is none");
+        assert_eq!(provenance([None; 3], &github[..3]), ["1a2b", "", ""], "an incomplete URL is ignored");
         assert_eq!(provenance([None; 3], &[]), ["", "", ""]);
     }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_has_asked_for_is_cut_to_what_fits() {
+    fn detected_values_are_truncated() {
         let long = "ä".repeat(400);
         let [rev, _, author] = provenance([None; 3], &[("GITHUB_SHA", &long), ("GITHUB_ACTOR", "a\nb")]);
         assert_eq!((rev.len(), author.as_str()), (512, "ab"));

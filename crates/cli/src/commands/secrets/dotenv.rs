@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_as_people_write_them() {
+    fn parses_common_dotenv_syntax() {
         let text = "# keys\r\n\r\nexport A = one two # note\r\nB='x\r\n$y\\n' # note\r\nC=\"p\\nq\\\"\\\\d\"\r\nD=\r\nE=a#b$1==\r\nexported=`'\"`\nF= # none";
         let parsed = parse(text).unwrap();
         let values: Vec<_> = parsed.values.iter().map(|(name, value)| format!("{name}:{value}")).collect();

@@ -178,11 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn any_beginning_that_fits_one_release_is_enough() {
+    fn unique_prefix_selects_release() {
         for typed in ["dir-012", "dir-0123456789", "dir-0123456789abcdef"] {
             assert_eq!(resolve(typed).as_deref(), Ok("dir-0123456789abcdef"), "{typed}");
         }
-        assert_eq!(resolve("dir-01").as_deref(), Ok("dir-01"), "typed in full, it is no beginning");
+        assert_eq!(resolve("dir-01").as_deref(), Ok("dir-01"), "an exact match wins over a prefix");
         let web = "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
         for typed in
             ["mxg", "mxgjd2-web-1.2", web, &format!("/nix/store/{web}"), &format!("/nix/store/{web}/")]
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_none_or_several_is_refused_with_those_that_fit() {
+    fn unknown_or_ambiguous_prefix_is_rejected() {
         let several = resolve("dir-").unwrap_err();
         assert!(several.contains("3 releases") && several.contains("dir-0199999999999999"), "{several}");
         assert!(resolve("dir-02").unwrap_err().contains("no release matches"));

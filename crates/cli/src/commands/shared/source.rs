@@ -187,7 +187,7 @@ mod tests {
     const STORE_PATH: &str = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
 
     #[test]
-    fn a_store_path_need_not_be_here_and_a_link_to_one_is_followed_to_it() {
+    fn store_path_may_be_absent_or_symlinked() {
         let folder = tempfile::tempdir().unwrap();
         let link = folder.path().join("result");
         symlink(STORE_PATH, &link).unwrap();
@@ -197,7 +197,7 @@ mod tests {
             assert_eq!(resolve(argument, None).unwrap().name, STORE_PATH, "{}", argument.display());
         }
         let inside = format!("{STORE_PATH}/bin");
-        assert!(absolute(Path::new(&inside)).is_err(), "what is inside is none, and is not here");
+        assert!(absolute(Path::new(&inside)).is_err(), "a subpath is not a store path");
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
         assert_eq!(resolve(&link, None).unwrap().name, real.to_str().unwrap());
         assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
         symlink("round", folder.path().join("round")).unwrap();
-        assert!(absolute(&folder.path().join("round")).is_err(), "a link to itself ends");
+        assert!(absolute(&folder.path().join("round")).is_err(), "a symlink loop must terminate");
     }
 
     #[test]
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn one_output_of_one_package_is_what_nix_has_built() {
+    fn nix_build_must_have_one_output() {
         let resolve = |outputs: &str| {
             parse_nix_build(&format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#))
         };

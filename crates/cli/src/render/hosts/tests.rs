@@ -22,7 +22,7 @@ fn many(count: usize) -> Vec<HostStatus> {
 }
 
 #[test]
-fn a_large_fleet_is_told_in_groups_and_whoever_differs_by_name() {
+fn large_fleet_is_grouped_and_outliers_are_named() {
     let mut hosts = many(30);
     hosts[4].availability = Availability::Out.into();
     hosts[4].trouble = "the probe does not pass".into();
@@ -33,13 +33,13 @@ fn a_large_fleet_is_told_in_groups_and_whoever_differs_by_name() {
 }
 
 #[test]
-fn all_hosts_are_told_where_that_is_asked_for_or_they_are_few() {
+fn all_hosts_are_listed_if_few_or_requested() {
     assert_eq!(rendered(&service(many(30)), RenderOptions { all: true, ..OPTIONS }).lines().count(), 30);
     assert_eq!(rendered(&service(many(12)), OPTIONS).lines().count(), 12);
 }
 
 #[test]
-fn long_names_are_aligned_and_no_line_is_wider_than_the_terminal() {
+fn long_names_align_within_terminal_width() {
     let mut hosts = vec![host("i-0123456789abcdef0"), host("h2")];
     hosts[0].trouble =
         "the balancer does not answer, and says neither yes nor no for as long as it is asked".into();
@@ -55,7 +55,7 @@ fn long_names_are_aligned_and_no_line_is_wider_than_the_terminal() {
 }
 
 #[test]
-fn a_drained_and_an_excluded_host_say_who_why_and_how_that_ends() {
+fn drained_and_excluded_hosts_show_reason_and_undo() {
     let by = || Operator { name: "ann".into(), reason: "new disk".into(), caller: None };
     let mut hosts = vec![host("h1"), host("h2")];
     hosts[0].excluded = Some(by());
@@ -66,7 +66,7 @@ fn a_drained_and_an_excluded_host_say_who_why_and_how_that_ends() {
 }
 
 #[test]
-fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
+fn terminating_host_shows_reason_without_undo() {
     let name = model::termination::Initiator::Group.name().to_owned();
     let by = Some(Operator { name, reason: "the instance ends".into(), caller: None });
     let mut leaves = host("i-1");
@@ -77,7 +77,7 @@ fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
 }
 
 #[test]
-fn how_far_staging_is_is_told_of_each_host_and_of_a_group_together() {
+fn staging_progress_is_shown_per_host_and_group() {
     let at = |done| {
         let paths = 40;
         let bytes = 80_000_000;

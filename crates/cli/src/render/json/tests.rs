@@ -109,7 +109,7 @@ fn to_proto(kind: EventKind) -> Event {
 }
 
 #[test]
-fn an_event_has_the_fields_that_the_fleet_remembers_it_by() {
+fn event_json_has_recorded_fields() {
     for kind in kinds().into_iter().chain(states()) {
         let shown = event(&to_proto(kind.clone()));
         assert_eq!(shown["detail"], json!(kind));

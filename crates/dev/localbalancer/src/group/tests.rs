@@ -38,7 +38,7 @@ fn requests_go_round_robin_to_targets_in_service_only() {
 }
 
 #[test]
-fn nobody_in_service_is_a_failure_that_counts() {
+fn request_without_target_counts_as_failed() {
     let mut group = Group::new(GroupOptions::default());
     group.register(target(1));
     assert!(group.pick().is_none());
@@ -86,7 +86,7 @@ fn a_drain_lasts_until_the_last_request_has_ended() {
 }
 
 #[test]
-fn a_delay_that_is_over_cuts_what_is_in_flight() {
+fn expired_drain_cuts_in_flight_requests() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
     let epoch = group.deregister(&target(1)).unwrap();
@@ -99,7 +99,7 @@ fn a_delay_that_is_over_cuts_what_is_in_flight() {
 }
 
 #[test]
-fn checks_and_delays_of_an_earlier_stay_change_nothing() {
+fn stale_checks_and_timers_are_ignored() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
     let old_delay = group.deregister(&target(1)).unwrap();

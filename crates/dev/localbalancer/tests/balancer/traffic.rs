@@ -54,7 +54,7 @@ async fn only_targets_in_service_get_requests() {
 }
 
 #[tokio::test]
-async fn a_draining_target_finishes_what_it_has_and_gets_nothing_new() {
+async fn draining_target_finishes_only_in_flight_requests() {
     let (server, client) = start(LONG).await;
     let data = server.data_address();
     let [leaving, staying] = [Backend::start("h1").await, Backend::start("h2").await];
@@ -109,7 +109,7 @@ async fn without_a_drain_a_target_that_leaves_is_cut_at_once() {
 }
 
 #[tokio::test]
-async fn a_killed_target_shows() {
+async fn killed_target_failures_are_counted() {
     // Keep the target in service despite failed health checks, so that requests hit the failure.
     let (server, client) = start(LONG).await;
     let data = server.data_address();
@@ -132,7 +132,7 @@ async fn a_killed_target_shows() {
 }
 
 #[tokio::test]
-async fn a_caller_that_breaks_off_frees_the_target() {
+async fn caller_disconnect_completes_drain() {
     let (server, client) = start(LONG).await;
     let backend = Backend::start("h1").await;
     admit(&client, &backend.target).await;
@@ -148,7 +148,7 @@ async fn a_caller_that_breaks_off_frees_the_target() {
 }
 
 #[tokio::test]
-async fn bodies_pass_both_ways_whatever_their_length() {
+async fn bodies_of_any_length_are_forwarded() {
     let (server, client) = start(LONG).await;
     let backend = Backend::start("h1").await;
     admit(&client, &backend.target).await;
@@ -182,7 +182,7 @@ async fn a_request_goes_to_the_group_it_names() {
 }
 
 #[tokio::test]
-async fn the_minimum_in_service_shows_a_target_that_was_out_for_a_moment() {
+async fn minimum_in_service_records_brief_outage() {
     let (server, client) = start(LONG).await;
     let [one, two] = [Backend::start("h1").await, Backend::start("h2").await];
     admit(&client, &one.target).await;

@@ -7,28 +7,28 @@ use crate::{
 };
 
 pub(super) fn check(metadata: &Metadata, tree: &Tree) -> Vec<Problem> {
-    metadata.members().flat_map(|package| of_crate(metadata, tree, package)).collect()
+    metadata.members().flat_map(|package| check_crate(metadata, tree, package)).collect()
 }
 
-fn of_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Problem> {
+fn check_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Problem> {
     let description = package.description.as_deref().unwrap_or_default().trim();
     let manifest = metadata.relative(&package.manifest_path);
     let undescribed = description
         .is_empty()
         .then(|| Problem::of(manifest, "`description` is empty; say in one line what the crate is for"));
     let roots = package.targets.iter().filter(|target| is_documented(target));
-    let silent = roots.filter_map(|target| {
+    let undocumented = roots.filter_map(|target| {
         let path = metadata.relative(&target.src_path);
         let starts_with_docs = tree.text(path)?.trim_start().starts_with("//!");
         (!starts_with_docs).then(|| {
             Problem::at(
                 path,
                 1,
-                "starts without `//!` docs; say its purpose, its promise and what is absent on purpose",
+                "starts without `//!` docs; describe its purpose, guarantees and scope",
             )
         })
     });
-    undescribed.into_iter().chain(silent).collect()
+    undescribed.into_iter().chain(undocumented).collect()
 }
 
 /// Tests and build scripts need no crate docs.
@@ -51,19 +51,19 @@ mod tests {
             }],
             "workspace_members": ["a"], "workspace_root": "/repo", "target_directory": "/repo/target",
         });
-        let metadata = serde_json::from_value(metadata).expect("the metadata of the test");
+        let metadata = serde_json::from_value(metadata).expect("valid metadata");
         let problems = check(&metadata, &Tree::of(&[("crates/a/src/x.rs", text)]));
         problems.iter().map(Problem::to_string).collect()
     }
 
     #[test]
-    fn a_crate_that_says_what_it_is_passes() {
+    fn documented_crate_passes() {
         assert_eq!(found(Some("Does it"), "lib", "\n//! Does it.\n"), Vec::<String>::new());
         assert_eq!(found(Some("Does it"), "test", "use a::b;\n"), Vec::<String>::new());
     }
 
     #[test]
-    fn a_crate_that_does_not_is_told_what_is_missing() {
+    fn missing_description_or_docs_is_reported() {
         for description in [None, Some(""), Some(" ")] {
             let found = found(description, "lib", "//! Does it.\n");
             assert!(

@@ -12,7 +12,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     let pages = tree.with_extension("md");
     let found = pages.flat_map(|(page, text)| {
         let links = markdown::links(text).into_iter();
-        links.filter_map(|link| of_link(tree, page, text, &link))
+        links.filter_map(|link| check_link(tree, page, text, &link))
     });
     found.collect()
 }
@@ -20,18 +20,18 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
 /// Returns the files and folders of the repository that a page links to.
 pub(crate) fn linked_paths<'a>(tree: &'a Tree, page: &'a Path) -> impl Iterator<Item = PathBuf> + 'a {
     let links = markdown::links(tree.text(page).unwrap_or_default()).into_iter();
-    let paths = links.filter_map(|link| link.to.split('#').next()).filter(|path| !is_elsewhere(path));
+    let paths = links.filter_map(|link| link.to.split('#').next()).filter(|path| !is_external(path));
     paths.filter_map(|path| resolve(page, path)).filter(|path| tree.has(path))
 }
 
-fn of_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Problem> {
+fn check_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Problem> {
     let problem = |what: &str| Some(Problem::at(page, link.line, format!("link to {}: {what}", link.to)));
     let (path, anchor) = link.to.split_once('#').unwrap_or((link.to, ""));
-    if is_elsewhere(path) {
+    if is_external(path) {
         return None;
     }
     let Some(target) = resolve(page, path) else {
-        return problem("leads out of the repository; a reader elsewhere does not have it");
+        return problem("points outside the repository");
     };
     if !tree.has(&target) {
         return problem("there is no such file");
@@ -48,7 +48,7 @@ fn of_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Prob
 }
 
 /// Whether a link has a URL scheme, such as `https:` or `mailto:`.
-fn is_elsewhere(path: &str) -> bool {
+fn is_external(path: &str) -> bool {
     path.split_once(':').is_some_and(|(scheme, _)| scheme.bytes().all(|b| b.is_ascii_alphanumeric()))
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn links_that_lead_somewhere_pass() {
+    fn valid_links_pass() {
         for link in [
             "../README.md",
             "../README.md#read-me",
@@ -109,14 +109,14 @@ mod tests {
     }
 
     #[test]
-    fn links_that_do_not_are_named_with_their_line() {
+    fn broken_links_are_reported_with_line() {
         for (link, problem) in [
             ("b.md", "there is no such file"),
             ("README.md", "there is no such file"),
             ("../README.md#write-me", "there is no such heading"),
             ("#bottom", "there is no such heading"),
-            ("../../a.md", "leads out of the repository; a reader elsewhere does not have it"),
-            ("/etc/a.md", "leads out of the repository; a reader elsewhere does not have it"),
+            ("../../a.md", "points outside the repository"),
+            ("/etc/a.md", "points outside the repository"),
         ] {
             assert_eq!(found(link), Some(format!("docs/a.md:2: link to {link}: {problem}")));
         }

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_found_in_all_their_shapes() {
+    fn parses_all_link_forms() {
         let text =
             "see [a](a.md) and ![b](img/b.png \"B\")\n\n- [c](<c d.md>) [e](f(1).md#g)\n[label]: h.md 'H'\n";
         assert_eq!(
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_called_what_stands_in_its_brackets() {
+    fn link_label_is_the_bracketed_text() {
         let text = "[a] and [b c](b.md), ![](d.md)\n[e]: e.md\n";
         let labels: Vec<_> = links(text).iter().map(|link| link.label).collect();
         assert_eq!(labels, ["b c", "", "e"]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn anchors_are_named_as_forges_name_them() {
+    fn anchors_match_git_hosting_sites() {
         let text =
             "# The design\n## 1. What it *is*: `P1`\n## Again\n## Again\n```\n# not this\n```\n#neither\n";
         let expected = ["1-what-it-is-p1", "again", "again-1", "the-design"];

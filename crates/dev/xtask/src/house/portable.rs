@@ -7,7 +7,7 @@ use crate::{shell::Shell, verify::Problem};
 
 /// The code that must be portable.
 const PACKAGE: &str = "cli";
-const ELSEWHERE: &str = "aarch64-apple-darwin";
+const MACOS_TARGET: &str = "aarch64-apple-darwin";
 
 const LINUX_PATHS: [&str; 3] = ["\"/proc/", "\"/sys/", "\"/run/systemd"];
 
@@ -15,7 +15,7 @@ pub(super) fn check(shell: &Shell, tree: &Tree) -> Result<Vec<Problem>> {
     // Exclude build-time dependencies, which Cargo resolves for the build machine.
     let mut command =
         shell.cargo(["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none"]);
-    command.args(["--format", "{p}", "--package", PACKAGE, "--target", ELSEWHERE]);
+    command.args(["--format", "{p}", "--package", PACKAGE, "--target", MACOS_TARGET]);
     Ok(problems(&shell.read(command)?, tree))
 }
 
@@ -30,7 +30,7 @@ fn problems(listed: &str, tree: &Tree) -> Vec<Problem> {
         let found = lines.filter(|(_, line)| LINUX_PATHS.iter().any(|path| line.contains(path)));
         found.map(move |(number, _)| {
             let text = format!(
-                "only Linux has this, and {PACKAGE}, which is built from it, is to work on macOS too"
+                "only Linux has this path, but {PACKAGE} must also work on macOS"
             );
             Problem::at(path, number, text)
         })
@@ -49,13 +49,13 @@ mod tests {
     }
 
     #[test]
-    fn what_works_everywhere_passes() {
+    fn portable_code_passes() {
         let listed = "cli v0.1.0 (/repo/crates/cli)\napi v0.1.0 (/repo/crates/api) (*)\nlibc v0.2.191\n";
         assert_eq!(found(listed), Vec::<String>::new());
     }
 
     #[test]
-    fn a_linux_path_is_named_with_its_line() {
+    fn linux_path_is_reported_with_line() {
         let found = found("agent v0.1.0 (/repo/crates/agent)\n");
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with("crates/agent/src/a.rs:2: only Linux has this"), "{found:?}");

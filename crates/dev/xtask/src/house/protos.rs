@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_explains_everything_passes() {
+    fn fully_commented_file_passes() {
         let text = r#"
 syntax = "proto3";
 package a.v1;
@@ -102,7 +102,7 @@ enum Kind {
     }
 
     #[test]
-    fn each_kind_of_declaration_is_missed_by_name_and_line() {
+    fn uncommented_declarations_are_reported() {
         for (line, what) in [
             ("service A {", "service A"),
             ("rpc Ask(Question) returns (Answer);", "rpc Ask"),
@@ -122,7 +122,7 @@ enum Kind {
     }
 
     #[test]
-    fn the_problem_says_where_and_what_to_do() {
+    fn problem_includes_location_and_fix() {
         let found = check(&Tree::of(&[("proto/a.proto", "message M {}\n"), ("a.rs", "message M {}\n")]));
         let found: Vec<_> = found.iter().map(Problem::to_string).collect();
         assert_eq!(found, ["proto/a.proto:1: message M has no comment; say on the line above what it means"]);

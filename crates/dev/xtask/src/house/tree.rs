@@ -9,10 +9,10 @@ use std::{
 use anyhow::{Context, Result};
 
 /// The extensions of files whose content is loaded. For other files, only the path is recorded.
-const READ: [&str; 3] = ["md", "proto", "rs"];
+const TEXT_EXTENSIONS: [&str; 3] = ["md", "proto", "rs"];
 
 /// The hidden folders to include. The others belong to tools.
-const DOTTED: [&str; 4] = [".cargo", ".ci", ".config", ".github"];
+const HIDDEN_FOLDERS: [&str; 4] = [".cargo", ".ci", ".config", ".github"];
 
 /// The repository's files, keyed by their paths relative to its root.
 #[derive(Debug, Default)]
@@ -34,19 +34,19 @@ impl Tree {
         self.paths.insert(folder.to_owned());
         for entry in fs::read_dir(&full).with_context(|| format!("list {}", full.display()))? {
             let entry = entry.with_context(|| format!("list {}", full.display()))?;
-            let kind = entry.file_type().with_context(|| format!("look at {}", entry.path().display()))?;
+            let kind = entry.file_type().with_context(|| format!("stat {}", entry.path().display()))?;
             let name = entry.file_name();
             let path = folder.join(&name);
             if kind.is_dir() {
                 let name = name.to_string_lossy();
-                let is_of_a_tool = name.starts_with('.') && !DOTTED.contains(&&*name);
+                let is_tool_folder = name.starts_with('.') && !HIDDEN_FOLDERS.contains(&&*name);
                 // Cargo tags its target directory, whatever that is called.
                 let is_built = name == "target" || entry.path().join("CACHEDIR.TAG").exists();
-                if !is_of_a_tool && !is_built {
+                if !is_tool_folder && !is_built {
                     self.descend(root, &path)?;
                 }
             } else if kind.is_file() {
-                let is_read = path.extension().is_some_and(|end| READ.iter().any(|read| end == *read));
+                let is_read = path.extension().is_some_and(|end| TEXT_EXTENSIONS.iter().any(|read| end == *read));
                 if is_read {
                     let text = fs::read_to_string(entry.path());
                     let text = text.with_context(|| format!("read {}", entry.path().display()))?;

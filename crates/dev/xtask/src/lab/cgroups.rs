@@ -1,4 +1,4 @@
-//! Cgroups that scenarios made. All else that a scenario starts ends with its namespaces; a cgroup stays until it is removed.
+//! Removes the cgroups that scenarios create. Unlike their other resources, cgroups outlive their namespaces.
 
 use std::{
     fs, io,
@@ -7,18 +7,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Where cgroups are made: of version 2, of version 1, and of version 2 beside version 1.
-const TREES: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"];
-/// What their names begin with, before the process id of the run that they belong to.
+/// The cgroup mount points: v2, v1 and hybrid.
+const MOUNT_POINTS: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified"];
+/// The name prefix, which is followed by the process id of the run.
 const PREFIX: &str = "deployinator-lab-";
-/// Longest wait for the end of the processes in one.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for a cgroup's processes to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cgroups of this run. Dropping it removes them, and those of runs that were killed.
 pub(super) struct Cgroups;
 
 impl Cgroups {
-    /// What the name of each has to begin with.
+    /// The required name prefix for this run's cgroups.
     pub(super) fn name() -> String {
         format!("{PREFIX}{}", process::id())
     }
@@ -27,13 +27,13 @@ impl Cgroups {
 impl Drop for Cgroups {
     fn drop(&mut self) {
         let is_over = |run| run == process::id() || !Path::new(&format!("/proc/{run}")).exists();
-        for tree in TREES {
+        for tree in MOUNT_POINTS {
             sweep(Path::new(tree), is_over);
         }
     }
 }
 
-/// Removes those whose run is over.
+/// Removes the cgroups of finished runs.
 fn sweep(tree: &Path, is_over: impl Fn(u32) -> bool) {
     let Ok(entries) = fs::read_dir(tree) else { return };
     for entry in entries.flatten() {
@@ -50,7 +50,7 @@ fn run_of(name: &str) -> Option<u32> {
     name.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()
 }
 
-/// Removes one with those below it. Its files go with it.
+/// Removes a cgroup and its descendants. The kernel removes their files.
 fn remove(cgroup: &Path) -> io::Result<()> {
     for entry in fs::read_dir(cgroup)? {
         let entry = entry?;
@@ -58,7 +58,7 @@ fn remove(cgroup: &Path) -> io::Result<()> {
             remove(&entry.path())?;
         }
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         match fs::remove_dir(cgroup) {
             // Its last processes were killed, and are not gone yet.
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_cgroups_of_runs_that_are_over_are_removed() {
+    fn sweep_removes_only_finished_runs() {
         let tree = std::env::temp_dir().join(format!("deployinator-cgroups-{}", process::id()));
         let all = ["deployinator-lab-7-a/payload/x", "deployinator-lab-7-b", "deployinator-lab-77-a", "init"];
         for cgroup in all {

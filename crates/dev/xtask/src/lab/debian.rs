@@ -34,6 +34,6 @@ pub(super) fn root(shell: &Shell, target_directory: &Path) -> Result<PathBuf> {
     ensure!(ran.succeeded, "mmdebstrap failed\n{}", ran.unseen);
     // Without this file, systemd takes each boot for the first, and asks questions.
     fs::write(partial.join("etc/machine-id"), "").context("write the machine id")?;
-    fs::rename(&partial, &root).with_context(|| format!("make {}", root.display()))?;
+    fs::rename(&partial, &root).with_context(|| format!("create {}", root.display()))?;
     Ok(root)
 }

@@ -2,13 +2,13 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// A dependency on a crate of ours.
-fn ours(name: &str) -> Value {
+/// A dependency on a workspace crate.
+fn internal(name: &str) -> Value {
     json!({ "name": name, "kind": null, "path": format!("/repo/crates/{name}") })
 }
 
-/// A dependency on a crate of theirs.
-fn theirs(name: &str) -> Value {
+/// A dependency on a third-party crate.
+fn external(name: &str) -> Value {
     json!({ "name": name, "kind": null })
 }
 
@@ -17,9 +17,9 @@ fn of_kind(kind: &str, mut dependency: Value) -> Value {
     dependency
 }
 
-/// What is found when `package` has these dependencies and all other crates have none.
+/// Returns the problems when only `package` has dependencies.
 fn found(package: &str, dependencies: &[Value]) -> Vec<String> {
-    let names = ARROWS.iter().map(|(name, _)| *name).filter(|name| *name != package);
+    let names = ALLOWED.iter().map(|(name, _)| *name).filter(|name| *name != package);
     let others = names.map(|name| crate_json(name, &[]));
     let packages: Vec<_> = others.chain([crate_json(package, dependencies)]).collect();
     found_in(&packages)
@@ -44,12 +44,12 @@ fn found_in(packages: &[Value]) -> Vec<String> {
         "workspace_root": "/repo",
         "target_directory": "/repo/target",
     });
-    let metadata = serde_json::from_value(metadata).expect("the metadata of the test");
+    let metadata = serde_json::from_value(metadata).expect("valid metadata");
     problems(&metadata).iter().map(Problem::to_string).collect()
 }
 
 #[track_caller]
-fn one(found: &[String], parts: &[&str]) {
+fn assert_one_problem(found: &[String], parts: &[&str]) {
     assert_eq!(found.len(), 1, "{found:#?}");
     for part in parts {
         assert!(found[0].contains(part), "{part:?} is not in {:?}", found[0]);
@@ -57,72 +57,72 @@ fn one(found: &[String], parts: &[&str]) {
 }
 
 #[test]
-fn every_arrow_of_the_table_passes() {
-    for (package, allowed) in ARROWS {
-        let dependencies: Vec<_> = allowed.iter().map(|name| ours(name)).collect();
+fn allowed_dependencies_pass() {
+    for (package, allowed) in ALLOWED {
+        let dependencies: Vec<_> = allowed.iter().map(|name| internal(name)).collect();
         assert_eq!(found(package, &dependencies), Vec::<String>::new());
     }
 }
 
 #[test]
-fn an_arrow_that_points_up_is_named_with_its_place_and_the_way_out() {
-    let found = found("model", &[ours("ports")]);
-    one(
+fn upward_dependency_is_reported_with_fix() {
+    let found = found("model", &[internal("ports")]);
+    assert_one_problem(
         &found,
-        &["crates/model/Cargo.toml: model -> ports in [dependencies]", "none of ours", "change ARROWS"],
+        &["crates/model/Cargo.toml: model -> ports in [dependencies]", "no workspace crate", "change ALLOWED"],
     );
 }
 
 #[test]
-fn arrows_of_tests_and_build_scripts_count_too() {
-    one(&found("probe", &[of_kind("dev", ours("raft"))]), &["probe -> raft in [dev-dependencies]"]);
-    one(&found("probe", &[of_kind("build", ours("api"))]), &["probe -> api in [build-dependencies]"]);
-    one(&found("cli", &[of_kind("dev", theirs("openraft"))]), &["openraft is only for raft"]);
+fn dev_and_build_dependencies_are_checked() {
+    assert_one_problem(&found("probe", &[of_kind("dev", internal("raft"))]), &["probe -> raft in [dev-dependencies]"]);
+    assert_one_problem(&found("probe", &[of_kind("build", internal("api"))]), &["probe -> api in [build-dependencies]"]);
+    assert_one_problem(&found("cli", &[of_kind("dev", external("openraft"))]), &["openraft is only for raft"]);
 }
 
 #[test]
-fn confined_crates_stay_where_they_belong() {
-    assert_eq!(found("raft", &[theirs("openraft"), theirs("redb"), theirs("tonic")]), Vec::<String>::new());
-    one(&found("agent", &[theirs("redb")]), &["agent -> redb", "only for raft"]);
-    one(
-        &found("supervisor", &[theirs("tonic-health")]),
+fn confined_crates_are_rejected_elsewhere() {
+    assert_eq!(found("raft", &[external("openraft"), external("redb"), external("tonic")]), Vec::<String>::new());
+    assert_one_problem(&found("agent", &[external("redb")]), &["agent -> redb", "only for raft"]);
+    assert_one_problem(
+        &found("supervisor", &[external("tonic-health")]),
         &["tonic is only for agent, api, bench, cli, demo, probe, raft, tests"],
     );
-    one(&found("agent", &[theirs("aws-sdk-ec2")]), &["aws-sdk- is only for aws"]);
-    one(&found("agent", &[theirs("prost-types")]), &["prost is only for api"]);
+    assert_one_problem(&found("agent", &[external("aws-sdk-ec2")]), &["aws-sdk- is only for aws"]);
+    assert_one_problem(&found("agent", &[external("prost-types")]), &["prost is only for api"]);
 }
 
 #[test]
-fn the_pure_crate_takes_nothing_but_its_two() {
-    let dependencies = [theirs("serde"), theirs("thiserror"), of_kind("dev", theirs("proptest"))];
+fn model_may_use_only_serde_and_thiserror() {
+    let dependencies = [external("serde"), external("thiserror"), of_kind("dev", external("proptest"))];
     assert_eq!(found("model", &dependencies), Vec::<String>::new());
-    one(
-        &found("model", &[theirs("tokio")]),
+    assert_one_problem(
+        &found("model", &[external("tokio")]),
         &["model -> tokio", "model is pure and uses only serde and thiserror"],
     );
 }
 
 #[test]
-fn their_crate_of_the_same_name_is_not_ours() {
-    assert_eq!(found("probe", &[theirs("config")]), Vec::<String>::new());
+fn external_crate_may_share_a_workspace_name() {
+    assert_eq!(found("probe", &[external("config")]), Vec::<String>::new());
 }
 
 #[test]
-fn a_crate_that_is_not_in_the_table_fails() {
-    one(&found("extras", &[]), &["crates/extras/Cargo.toml: crate extras is not in the layers"]);
+fn unlisted_crate_fails() {
+    assert_one_problem(&found("extras", &[]), &["crates/extras/Cargo.toml: crate extras is not in the layers"]);
 }
 
 #[test]
 fn a_row_without_a_crate_fails() {
-    let packages: Vec<_> = ARROWS.iter().skip(1).map(|(name, _)| crate_json(name, &[])).collect();
-    one(&found_in(&packages), &["crate model is gone"]);
+    let packages: Vec<_> = ALLOWED.iter().skip(1).map(|(name, _)| crate_json(name, &[])).collect();
+    assert_one_problem(&found_in(&packages), &["crate model is gone"]);
 }
 
 #[test]
-fn a_crate_that_nobody_asked_for_is_found() {
+fn aws_sdk_in_default_build_is_reported() {
     let tree =
         "agent v0.1.0 (/repo/crates/agent)\naws v0.1.0 (/repo/crates/adapters/aws)\naws-lc-rs v1.19.0\n";
-    assert!(uninvited(tree).is_none(), "our own crate is no client");
-    let problem = uninvited(&format!("{tree}aws-sdk-ec2 v1.274.0\n")).expect("it was not asked for");
+    assert!(check_opt_in(tree).is_none(), "our aws crate is not the SDK");
+    let problem = check_opt_in(&format!("{tree}aws-sdk-ec2 v1.274.0\n")).expect("the SDK should be reported");
     assert!(problem.to_string().contains("compiles aws-sdk-ec2 v1.274.0"), "{problem}");
 }

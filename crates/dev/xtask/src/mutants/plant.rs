@@ -1,39 +1,38 @@
-//! Edits of source text that put a bug beside what is right, with a switch between them.
+//! Rewrites source text so that a runtime switch selects the original code or a planted bug.
 
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-/// One place that is changed.
+/// One text replacement.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Edit {
-    /// Below the machines' folder.
+    /// The path relative to the sources of `model`.
     pub(super) file: String,
-    /// What stands there.
+    /// The text to replace.
     find: String,
-    /// It is looked for behind the first of these.
+    /// Start the search after the first occurrence of this text.
     after: Option<String>,
-    /// Which one it is, counted from 1.
+    /// The occurrence to replace, counted from 1.
     nth: Option<usize>,
-    /// What stands there when the bug is on.
+    /// The code to run when the bug is enabled.
     plant: Option<String>,
-    /// What stands there always: it has a switch of its own.
+    /// An unconditional replacement, which contains its own switch.
     text: Option<String>,
 }
 
 /// A bug's name, and one of its edits.
 type Bug<'a> = (&'a str, &'a Edit);
 
-/// Puts all these bugs, each with its name, into a file. Bugs at one and the same place exclude each other; places that overlap otherwise
-/// are refused.
+/// Plants the bugs in `text`. Bugs with the same range become alternatives; any other overlap is an error.
 pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
     let mut places: Vec<(Range<usize>, Vec<Bug<'_>>)> = Vec::new();
     for (name, edit) in edits {
         let place = place(text, edit).with_context(|| format!("find the place of {name}"))?;
         match places.iter_mut().find(|(other, _)| *other == place) {
-            Some((_, there)) => there.push((name, edit)),
+            Some((_, bugs)) => bugs.push((name, edit)),
             None => places.push((place, vec![(name, edit)])),
         }
     }
@@ -79,7 +78,7 @@ fn place(text: &str, edit: &Edit) -> Result<Range<usize>> {
         None => 0,
         Some(after) => text.find(after).with_context(|| format!("there is no `{after}`"))? + after.len(),
     };
-    // No further than to the next function: what stands there has another sense.
+    // Stop at the next function, where a match would be unrelated.
     let until =
         edit.after.as_ref().and_then(|_| next_function(&text[from..])).map_or(text.len(), |end| from + end);
     let mut found = text[from..until].match_indices(&edit.find);
@@ -87,14 +86,14 @@ fn place(text: &str, edit: &Edit) -> Result<Range<usize>> {
     let (at, it) = found
         .nth(nth.checked_sub(1).context("nth counts from 1")?)
         .with_context(|| format!("there is no `{}`", edit.find))?;
-    let alone = edit.nth.is_some() || found.next().is_none();
-    ensure!(alone, "there is more than one `{}`: say after what, or which one", edit.find);
+    let is_unique = edit.nth.is_some() || found.next().is_none();
+    ensure!(is_unique, "there is more than one `{}`: set `after` or `nth`", edit.find);
     Ok(from + at..from + at + it.len())
 }
 
 /// Where the next function begins.
 fn next_function(text: &str) -> Option<usize> {
-    let is_one = |line: &str| {
+    let is_function = |line: &str| {
         let line = line.trim_start();
         line.starts_with("fn ") || line.starts_with("pub") && line.contains(" fn ")
     };
@@ -103,22 +102,22 @@ fn next_function(text: &str) -> Option<usize> {
         *at += line.len();
         Some((begin, line))
     });
-    lines.skip(1).find(|(_, line)| is_one(line)).map(|(begin, _)| begin)
+    lines.skip(1).find(|(_, line)| is_function(line)).map(|(begin, _)| begin)
 }
 
-fn switched(right: &str, bugs: &[Bug<'_>]) -> Result<String> {
+fn switched(original: &str, bugs: &[Bug<'_>]) -> Result<String> {
     if let [(_, Edit { text: Some(text), plant: None, .. })] = bugs {
         return Ok(text.clone());
     }
     let mut code = String::new();
     for (name, edit) in bugs {
-        let wrong = edit.plant.as_ref().filter(|_| edit.text.is_none());
-        let wrong =
-            wrong.with_context(|| format!("{name} has to say `plant`, or be alone and say `text`"))?;
-        code += &format!("if crate::planted::is({name:?}) {{ {wrong} }} else ");
+        let replacement = edit.plant.as_ref().filter(|_| edit.text.is_none());
+        let replacement =
+            replacement.with_context(|| format!("{name} must set `plant`, or set `text` and be the only edit here"))?;
+        code += &format!("if crate::planted::is({name:?}) {{ {replacement} }} else ");
     }
-    code += &format!("{{ {right} }}");
-    Ok(if right.ends_with(';') { code } else { format!("({code})") })
+    code += &format!("{{ {original} }}");
+    Ok(if original.ends_with(';') { code } else { format!("({code})") })
 }
 
 #[cfg(test)]
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn bugs_at_one_place_exclude_each_other() {
+    fn bugs_with_same_range_become_alternatives() {
         let one = edit("1 < 2", "true");
         let other = edit("1 < 2", "false");
         let planted = plant("a(1 < 2)", &[("x", &one), ("y", &other)]).unwrap();
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_not_there_or_not_the_only_one_is_refused() {
+    fn missing_or_ambiguous_match_is_rejected() {
         let refused = |text: &str, edit: &Edit| format!("{:#}", plant(text, &[("x", edit)]).unwrap_err());
         assert!(refused("a", &edit("b", "c")).contains("there is no `b`"));
         assert!(refused("b b", &edit("b", "c")).contains("more than one `b`"));
@@ -168,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn places_that_overlap_are_refused() {
+    fn overlapping_edits_are_rejected() {
         let one = edit("1 < 2", "true");
         let other = edit("2 < 3", "true");
         let error = plant("1 < 2 < 3", &[("x", &one), ("y", &other)]).unwrap_err();

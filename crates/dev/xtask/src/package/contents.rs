@@ -1,4 +1,4 @@
-//! What is in a package: its files, as they lie below `/usr/local`.
+//! The files of a package, laid out relative to `/usr/local`.
 
 use std::{
     fs,
@@ -11,17 +11,16 @@ use anyhow::{Context, Result, ensure};
 use super::{IS_ON_LINUX, built::Built};
 use crate::shell::describe;
 
-/// The programs.
 pub(super) const PROGRAMS: [&str; 3] = ["deployinator", "deployinatord", "deployinatord-keeper"];
-/// Those that people call, which print their own manual pages and completions. A Mac cannot run the agent.
-const SPEAKING: &[&str] = if IS_ON_LINUX { &["deployinator", "deployinatord"] } else { &["deployinator"] };
-/// Where each shell looks for the completions of a program, and what is put before and after its name there.
+/// The programs that generate manual pages and completions. A Mac cannot run the agent.
+const MAN_PAGE_PROGRAMS: &[&str] = if IS_ON_LINUX { &["deployinator", "deployinatord"] } else { &["deployinator"] };
+/// Each shell, with its completion directory and the prefix and suffix of the file name.
 const SHELLS: [(&str, &str, &str, &str); 3] = [
     ("bash", "share/bash-completion/completions", "", ""),
     ("fish", "share/fish/vendor_completions.d", "", ".fish"),
     ("zsh", "share/zsh/site-functions", "_", ""),
 ];
-/// Folders of the repository whose files are shipped, and their places.
+/// Repository folders to ship, and their destinations.
 const FOLDERS: [(&str, &str); 5] = [
     ("packaging/systemd", "lib/systemd/system"),
     // systemd looks in `share` below both `/usr/local` and `~/.local`, but in `lib` only below the first.
@@ -31,7 +30,7 @@ const FOLDERS: [(&str, &str); 5] = [
     ("packaging/monitoring", "share/deployinator/monitoring"),
 ];
 
-/// Gathers them.
+/// Copies the package's files into the staging directory.
 pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
     let packaged = built.packaged();
     if packaged.exists() {
@@ -44,16 +43,16 @@ pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
     }
     copy(&root.join("LICENSE"), &packaged.join("share/doc/deployinator/LICENSE"))?;
     let pages = packaged.join("share/man/man1");
-    for program in SPEAKING {
-        let path = built.speaking.join(program);
-        said(Command::new(&path).args(["man", "--dir"]).arg(&pages))?;
-        for (shell, folder, before, after) in SHELLS {
-            let script = said(Command::new(&path).args(["completions", shell]))?;
-            write(&packaged.join(folder).join(format!("{before}{program}{after}")), &script)?;
+    for program in MAN_PAGE_PROGRAMS {
+        let path = built.native_programs.join(program);
+        stdout_of(Command::new(&path).args(["man", "--dir"]).arg(&pages))?;
+        for (shell, folder, prefix, suffix) in SHELLS {
+            let script = stdout_of(Command::new(&path).args(["completions", shell]))?;
+            write(&packaged.join(folder).join(format!("{prefix}{program}{suffix}")), &script)?;
         }
     }
     let pages = files(&pages)?.into_iter().map(|page| pages.join(page));
-    said(Command::new("gzip").args(["-9", "-n"]).args(pages)).map(drop)
+    stdout_of(Command::new("gzip").args(["-9", "-n"]).args(pages)).map(drop)
 }
 
 fn gather_for_hosts(root: &Path, built: &Built, packaged: &Path) -> Result<()> {
@@ -70,7 +69,7 @@ fn gather_for_hosts(root: &Path, built: &Built, packaged: &Path) -> Result<()> {
     )
 }
 
-/// All files below a folder, as seen from there, in the order of their names.
+/// Lists a folder's files recursively, as sorted relative paths.
 pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let mut folders = vec![folder.to_owned()];
@@ -97,21 +96,21 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    make_folder_of(to)?;
+    create_parent(to)?;
     fs::copy(from, to).with_context(|| format!("copy {} to {}", from.display(), to.display())).map(drop)
 }
 
 fn write(to: &Path, text: &[u8]) -> Result<()> {
-    make_folder_of(to)?;
+    create_parent(to)?;
     fs::write(to, text).with_context(|| format!("write {}", to.display()))
 }
 
-fn make_folder_of(file: &Path) -> Result<()> {
+fn create_parent(file: &Path) -> Result<()> {
     let folder = file.parent().with_context(|| format!("{} is in no folder", file.display()))?;
-    fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))
+    fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))
 }
 
-fn said(command: &mut Command) -> Result<Vec<u8>> {
+fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
     let output = command.output().with_context(|| format!("start {}", describe(command)))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}: {}", describe(command), errors.trim_end());

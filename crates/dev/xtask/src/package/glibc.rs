@@ -1,4 +1,4 @@
-//! Which glibc a program needs: the newest version of a symbol that it takes from there.
+//! Determines the glibc version that a binary requires, from its dynamic symbols.
 
 use std::{fmt, path::Path, process::Command};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::shell::describe;
 
-/// That of Amazon Linux 2023. Ubuntu 22.04 has 2.35, Debian 12 has 2.36. `packaging/Cargo.toml` says it too.
+/// Amazon Linux 2023's version. Ubuntu 22.04 has 2.35, and Debian 12 has 2.36. Also set in `packaging/Cargo.toml`.
 pub(super) const OLDEST: Version = Version(2, 34);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,16 +18,16 @@ impl fmt::Display for Version {
     }
 }
 
-/// Refuses a program that would not start with the oldest.
+/// Fails if the binary needs a newer glibc than [`OLDEST`].
 pub(super) fn check(program: &Path) -> Result<()> {
     let mut command = Command::new("objdump");
     command.arg("--dynamic-syms").arg(program);
     let output = command.output().with_context(|| format!("start {}", describe(&command)))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}", describe(&command), said.trim_end());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}", describe(&command), stderr.trim_end());
     let newest = newest(&String::from_utf8_lossy(&output.stdout));
     let newest = newest.with_context(|| format!("{}: no symbol is from glibc", describe(&command)))?;
-    ensure!(newest <= OLDEST, "{} needs glibc {newest}, and is to start with {OLDEST}", program.display());
+    ensure!(newest <= OLDEST, "{} needs glibc {newest}, but must run with {OLDEST}", program.display());
     Ok(())
 }
 

@@ -46,7 +46,7 @@ pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()
     let gzip = Command::new("gzip").arg("-n").stdin(Stdio::piped()).stdout(file).spawn();
     let mut gzip = gzip.context("start gzip")?;
     let mut archive = tar::Builder::new(gzip.stdin.take().context("open the input of gzip")?);
-    // Only files: unpacked over folders that are there, it leaves them as they are.
+    // Omit directory entries, so that unpacking leaves existing directories unchanged.
     for name in contents::files(from)? {
         let mut append = || {
             let file = File::open(from.join(&name))?;
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_processors_stay_and_other_versions_go() {
+    fn prepare_keeps_only_current_version() {
         let folder = tempfile::tempdir().unwrap();
         let kept = [
             "deployinator-1.0.0-aarch64-darwin.tar.gz",

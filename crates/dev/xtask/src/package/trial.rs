@@ -1,4 +1,4 @@
-//! Tries the Debian package where it has never been: in a Debian of its own with systemd as its first process. `packaging/trial` has what is done there.
+//! Tests the Debian package in a fresh container that runs systemd. The scripts are in `packaging/trial`.
 
 use std::{
     fs,
@@ -10,26 +10,26 @@ use anyhow::{Context, Result, ensure};
 use super::Packages;
 use crate::{lab, setup};
 
-/// Longest time that it takes, with the Debian to be made, in seconds.
-const LIMIT: &str = "900";
+/// Includes the time to create the container.
+const TIMEOUT_SECS: &str = "900";
 /// The scripts that run in the container.
 const SCRIPTS: [&str; 3] = ["common.sh", "inside.sh", "user.sh"];
 
-/// Sees to what it needs.
+/// Installs the prerequisites.
 pub(super) fn prepare() -> Result<()> {
     ensure!(
         lab::is_root(),
-        "a trial starts another system in a container, which only root may: run this as root"
+        "a trial starts a container: run this as root"
     );
     setup::ensure("trial")
 }
 
-/// Tries the package, and a newer one with the same programs.
+/// Tests installing the package, and upgrading to a newer revision of it.
 pub(super) fn run(packages: &Packages<'_>) -> Result<ExitCode> {
     let root = packages.shell.root().join("packaging/trial");
     let folder = packages.built.target_directory.join("packaging");
     let shared = folder.join("trial");
-    fs::create_dir_all(&shared).with_context(|| format!("make {}", shared.display()))?;
+    fs::create_dir_all(&shared).with_context(|| format!("create {}", shared.display()))?;
     packages.deb(&shared.join("first.deb"), Some("1"))?;
     packages.deb(&shared.join("second.deb"), Some("2"))?;
     for script in SCRIPTS {
@@ -38,7 +38,7 @@ pub(super) fn run(packages: &Packages<'_>) -> Result<ExitCode> {
     }
     // In the foreground, so that Ctrl-C reaches it.
     let mut command = Command::new("timeout");
-    command.args(["--foreground", "--kill-after=10", LIMIT, "sh"]).arg(root.join("run.sh"));
+    command.args(["--foreground", "--kill-after=10", TIMEOUT_SECS, "sh"]).arg(root.join("run.sh"));
     command.arg(folder.join("bookworm")).arg(&shared).stdin(Stdio::null());
     let ran = packages.shell.run(command)?;
     println!("trial: {}", if ran.succeeded { "ok" } else { "FAILED" });

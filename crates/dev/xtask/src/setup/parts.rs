@@ -163,7 +163,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, buildah, PostgreSQL, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, buildah, PostgreSQL, grub-editenv, the AWS CLI, and namespace tools (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -211,7 +211,7 @@ pub(super) const PARTS: [Part; 13] = [
             "curl",
             "strip",
             "shellcheck",
-            // There: the lab's hosts have no other folder of it.
+            // Absolute paths, because the lab's hosts cannot see other installations.
             "/usr/bin/aws",
             "/usr/bin/jq",
             "/usr/bin/sudo",
@@ -230,7 +230,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "trial",
-        about: "what makes and starts a Debian in a container, to try packages in (`cargo xtask package --try`)",
+        about: "mmdebstrap and systemd-nspawn, to test packages in a container (`cargo xtask package --try`)",
         packages: &["mmdebstrap", "systemd-container"],
         programs: &["mmdebstrap", "systemd-nspawn"],
         works: &[],

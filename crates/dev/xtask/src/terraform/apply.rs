@@ -1,6 +1,6 @@
 //! Applies the examples to moto, on this machine's loopback, and plans once more: a second apply must replace nothing.
 //!
-//! moto is the provider's proxy, so that no request leaves the machine, whatever its address. It also answers at the names that S3 makes of an account.
+//! moto is the provider's HTTP proxy, so no request leaves the machine. This also covers S3's per-account host names.
 
 use std::{
     fs,
@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use super::{EXAMPLES, Found, Work, copy};
+use super::{EXAMPLES, Outcome, Workspace, copy};
 use crate::{metadata::Metadata, python, shell::Shell};
 
 /// The examples' required variables. Terraform ignores those that an example does not declare.
@@ -25,23 +25,23 @@ const VARIABLES: [(&str, &str); 4] = [
     ("TF_VAR_public_key", "builds-1:mXLl3qtKrWNPKXhcWMUDLFUVHTJrSjBBlKLHSK3nkTo="),
 ];
 
-/// What moto is, with all that it needs: the same as for the comparison with fakeaws, and in the same environment.
+/// Pins moto and its dependencies. The `conformance` step uses the same file and virtual environment.
 const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 const ENVIRONMENT: &str = "conformance/moto";
 /// The images that the examples look for, which moto does not have.
 const IMAGES: &str = include_str!("images.json");
-/// Where the provider believes AWS to be: a name that no server has.
+/// The provider's endpoint: a name that does not resolve.
 const AWS: &str = "http://aws.test";
-/// What is added to the example, because moto would take the first part of that name for a bucket.
+/// Added to each example, because moto would read the endpoint's first label as a bucket name.
 const PROVIDER: &str = "provider \"aws\" {\n  s3_use_path_style = true\n}\n";
 
-/// Sees to Python.
+/// Installs Python if it is missing.
 pub(super) fn prepare(shell: &Shell) -> Result<()> {
     python::prepare(shell, "conformance")
 }
 
 /// Applies each example.
-pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Vec<Found>> {
+pub(super) fn apply(shell: &Shell, work: &Workspace) -> Result<Vec<Outcome>> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     let python = python::environment(shell, REQUIREMENTS, &target.join(ENVIRONMENT))?;
     let moto = Moto::start(&python, &work.folder)?;
@@ -53,21 +53,21 @@ pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Vec<Found>> {
         let moto = &moto;
         let applies =
             EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, work, moto, root, example)));
-        applies.into_iter().map(|apply| apply.join().expect("it does not panic")).collect()
+        applies.into_iter().map(|apply| apply.join().expect("apply thread panicked")).collect()
     })
 }
 
-fn apply_one(shell: &Shell, work: &Work, moto: &Moto, root: &Path, example: &str) -> Result<Found> {
+fn apply_one(shell: &Shell, work: &Workspace, moto: &Moto, root: &Path, example: &str) -> Result<Outcome> {
     let began = Instant::now();
     let folder = root.join(example);
     write(&folder.join("moto_override.tf"), PROVIDER)?;
-    // Nothing of it is run.
+    // Placeholders, which are never executed.
     let package = folder.join("deployinator.deb");
     let release = folder.join(format!("hello-{}.tar.zst", "0".repeat(64)));
     write(&package, "a package")?;
     write(&release, "a release")?;
 
-    let terraform = |words: &[&str]| {
+    let terraform = |args: &[&str]| {
         let mut command = work.terraform.command(&folder);
         command.env("TF_VAR_package", &package).env("TF_VAR_release", &release).envs(VARIABLES);
         command.env("HTTP_PROXY", &moto.url).env("HTTPS_PROXY", &moto.url);
@@ -75,35 +75,35 @@ fn apply_one(shell: &Shell, work: &Work, moto: &Moto, root: &Path, example: &str
         command.env("AWS_ENDPOINT_URL", AWS).env("AWS_EC2_METADATA_DISABLED", "true");
         command.env("AWS_ACCESS_KEY_ID", "moto").env("AWS_SECRET_ACCESS_KEY", "moto");
         command.env("AWS_CONFIG_FILE", "/dev/null").env("AWS_SHARED_CREDENTIALS_FILE", "/dev/null");
-        command.args(words).args(["-input=false", "-no-color"]);
+        command.args(args).args(["-input=false", "-no-color"]);
         shell.run(command)
     };
-    for words in [&["init"][..], &["apply", "-auto-approve"]] {
-        let ran = terraform(words)?;
+    for args in [&["init"][..], &["apply", "-auto-approve"]] {
+        let ran = terraform(args)?;
         if !ran.succeeded {
-            return Ok(Found::Bad(format!(
+            return Ok(Outcome::Failed(format!(
                 "{example}: terraform {} on moto\n{}",
-                words[0],
+                args[0],
                 errors(&ran.unseen)
             )));
         }
     }
     let again = terraform(&["plan", "-json"])?;
     Ok(match changes(&again.output) {
-        // moto forgets a few attributes, which are then to be changed each time.
+        // moto drops a few attributes, so in-place changes are expected.
         Some(Changes { add: 0, remove: 0, .. }) => {
-            Found::Good(format!("{example}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
+            Outcome::Passed(format!("{example}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
         }
-        _ => Found::Bad(format!("{example}: a second apply would replace something\n{}", again.output)),
+        _ => Outcome::Failed(format!("{example}: a second apply would replace something\n{}", again.output)),
     })
 }
 
-/// What is wrong, without the long plan before it.
-fn errors(said: &str) -> &str {
-    said.find("\nError: ").map_or(said, |at| &said[at + 1..])
+/// Strips the plan that precedes the errors.
+fn errors(output: &str) -> &str {
+    output.find("\nError: ").map_or(output, |at| &output[at + 1..])
 }
 
-/// What a plan comes to.
+/// The resource counts of a plan.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 struct Changes {
     add: u32,
@@ -111,20 +111,20 @@ struct Changes {
     remove: u32,
 }
 
-/// Among the lines of JSON that Terraform writes.
-fn changes(said: &str) -> Option<Changes> {
+/// Finds the plan's summary in Terraform's JSON output.
+fn changes(output: &str) -> Option<Changes> {
     #[derive(Deserialize)]
     struct Line {
         changes: Changes,
     }
-    said.lines().rev().find_map(|line| serde_json::from_str::<Line>(line).ok()).map(|line| line.changes)
+    output.lines().rev().find_map(|line| serde_json::from_str::<Line>(line).ok()).map(|line| line.changes)
 }
 
 fn write(file: &Path, text: &str) -> Result<()> {
     fs::write(file, text).with_context(|| format!("write {}", file.display()))
 }
 
-/// A moto that ends with this.
+/// A moto server, which is killed on drop.
 struct Moto {
     process: Child,
     url: String,
@@ -142,19 +142,19 @@ impl Moto {
         let process = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
         let mut moto = Self { process, url: String::new() };
         let mut lines = BufReader::new(moto.process.stderr.take().context("moto's stderr")?).lines();
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         for line in lines.by_ref() {
-            let line = line.context("read what moto says")?;
+            let line = line.context("read moto's output")?;
             if let Some((_, url)) = line.split_once("Running on ") {
                 url.trim().clone_into(&mut moto.url);
                 break;
             }
-            said.push(line);
+            output.push(line);
         }
         if moto.url.is_empty() {
-            bail!("moto ended: {}", said.join("\n"));
+            bail!("moto ended: {}", output.join("\n"));
         }
-        // It goes on to log there, and would stop when nobody reads.
+        // Keep draining the pipe, or moto would block on its log.
         thread::spawn(move || lines.for_each(drop));
         Ok(moto)
     }
@@ -174,10 +174,10 @@ mod tests {
 
     #[test]
     fn a_plan_is_read_among_other_lines() {
-        let said = r#"{"@level":"info","type":"version"}
+        let output = r#"{"@level":"info","type":"version"}
             {"@level":"info","changes":{"add":0,"change":3,"import":0,"remove":0,"operation":"plan"},"type":"change_summary"}
             {"@level":"info","outputs":{},"type":"outputs"}"#;
-        assert_eq!(changes(said), Some(Changes { add: 0, change: 3, remove: 0 }));
+        assert_eq!(changes(output), Some(Changes { add: 0, change: 3, remove: 0 }));
         assert_eq!(changes("Error: no"), None);
     }
 

@@ -1,5 +1,4 @@
-//! Terraform and its provider for AWS: those that are here, or else those of conda-forge, which are installed below the target directory. Terraform's own
-//! registry is never asked.
+//! Finds Terraform and its AWS provider, or installs them from conda-forge. Never contacts the Terraform registry.
 
 use std::{
     env,
@@ -17,9 +16,9 @@ use crate::{conda::Conda, shell::Shell};
 /// The oldest Terraform and provider that the modules work with, as their `versions.tf` say.
 const OLDEST: Version = Version([1, 9, 0]);
 const OLDEST_PROVIDER: Version = Version([5, 100, 0]);
-/// Where a folder of providers keeps the one for AWS.
+/// The AWS provider's path within a mirror.
 const PROVIDER: &str = "registry.terraform.io/hashicorp/aws";
-/// Names a folder of providers.
+/// The environment variable that names a provider mirror.
 const MIRROR: &str = "TF_PLUGIN_MIRROR";
 const PACKAGES: [&str; 2] = ["terraform=1", "terraform-provider-aws=6"];
 
@@ -29,7 +28,7 @@ pub(super) struct Terraform {
     version: Version,
     mirror: PathBuf,
     provider: Version,
-    /// Its settings for the command line.
+    /// The CLI configuration file.
     settings: PathBuf,
 }
 
@@ -38,17 +37,17 @@ struct Version([u32; 3]);
 
 impl Terraform {
     /// Looks for both, and installs what is missing, in `folder`.
-    pub(super) fn ready(shell: &Shell, folder: &Path) -> Result<Self> {
+    pub(super) fn find_or_install(shell: &Shell, folder: &Path) -> Result<Self> {
         let installed = folder.join("conda");
-        let here = find_program("terraform".as_ref());
-        let mirror = find_mirror(&places())?;
-        if (here.is_none() || mirror.is_none())
+        let on_path = find_program("terraform".as_ref());
+        let mirror = find_mirror(&search_dirs())?;
+        if (on_path.is_none() || mirror.is_none())
             && find_program(installed.join("bin/terraform").as_ref()).is_none()
         {
             install(shell, &installed)?;
         }
-        let theirs = || find_program(installed.join("bin/terraform").as_ref());
-        let (program, version) = here.or_else(theirs).context("conda-forge's terraform does not run")?;
+        let from_conda = || find_program(installed.join("bin/terraform").as_ref());
+        let (program, version) = on_path.or_else(from_conda).context("conda-forge's terraform does not run")?;
         let mirror = match mirror {
             Some(found) => Some(found),
             None => find_mirror(&[installed.join("plugins")])?,
@@ -60,19 +59,19 @@ impl Terraform {
             "disable_checkpoint = true\nprovider_installation {{\n  filesystem_mirror {{\n    path = {:?}\n  }}\n}}\n",
             mirror.display().to_string()
         );
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
         fs::write(&settings, text).with_context(|| format!("write {}", settings.display()))?;
         Ok(Self { program, version, mirror, provider, settings })
     }
 
-    /// The folder that it is in; none where it is found without.
-    pub(super) fn place(&self) -> Option<&Path> {
+    /// The binary's directory, or `None` if it is on the path.
+    pub(super) fn dir(&self) -> Option<&Path> {
         self.program.parent().filter(|folder| folder.is_absolute())
     }
 
     /// A command in `folder`, which sees no settings and no credentials of the user.
     pub(super) fn command(&self, folder: &Path) -> Command {
-        let mut command = quiet(&self.program);
+        let mut command = isolated_command(&self.program);
         command.env("TF_CLI_CONFIG_FILE", &self.settings).current_dir(folder);
         command
     }
@@ -105,14 +104,14 @@ impl fmt::Display for Version {
     }
 }
 
-fn quiet(program: &Path) -> Command {
+fn isolated_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("TF_") || name.starts_with("AWS_")) {
             command.env_remove(name);
         }
     }
-    // Otherwise it asks its makers for a newer version.
+    // Disable the update check.
     command.env("CHECKPOINT_DISABLE", "1").env("TF_IN_AUTOMATION", "1").stdin(Stdio::null());
     command
 }
@@ -120,39 +119,39 @@ fn quiet(program: &Path) -> Command {
 /// This Terraform and its version, if it runs and is new enough.
 fn find_program(program: &OsStr) -> Option<(PathBuf, Version)> {
     #[derive(Deserialize)]
-    struct Said {
+    struct VersionOutput {
         terraform_version: String,
     }
-    let output = quiet(program.as_ref()).args(["version", "-json"]).output().ok()?;
-    let said: Said = serde_json::from_slice(&output.stdout).ok()?;
-    let version = Version::parse(&said.terraform_version)?;
+    let output = isolated_command(program.as_ref()).args(["version", "-json"]).output().ok()?;
+    let parsed: VersionOutput = serde_json::from_slice(&output.stdout).ok()?;
+    let version = Version::parse(&parsed.terraform_version)?;
     (version >= OLDEST).then(|| (program.into(), version))
 }
 
-/// Folders in which providers may be: the one that the environment names, or those where Terraform looks by itself, and a usual one.
-fn places() -> Vec<PathBuf> {
+/// The candidate mirrors: `$TF_PLUGIN_MIRROR` if set, otherwise Terraform's default locations and `/opt/tf-plugins`.
+fn search_dirs() -> Vec<PathBuf> {
     if let Some(named) = env::var_os(MIRROR) {
         return vec![named.into()];
     }
     let home = env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
     let data = env::var_os("XDG_DATA_HOME").map_or_else(|| home.join(".local/share"), PathBuf::from);
     let shared = env::var_os("XDG_DATA_DIRS").unwrap_or_else(|| "/usr/local/share:/usr/share".into());
-    let of_data =
+    let data_dirs =
         [data].into_iter().chain(env::split_paths(&shared)).map(|folder| folder.join("terraform/plugins"));
-    let mut places = vec![home.join(".terraform.d/plugins")];
-    places.extend(env::var_os("TF_PLUGIN_CACHE_DIR").map(PathBuf::from));
-    places.extend(of_data);
-    places.push("/opt/tf-plugins".into());
-    places
+    let mut search_dirs = vec![home.join(".terraform.d/plugins")];
+    search_dirs.extend(env::var_os("TF_PLUGIN_CACHE_DIR").map(PathBuf::from));
+    search_dirs.extend(data_dirs);
+    search_dirs.push("/opt/tf-plugins".into());
+    search_dirs
 }
 
 /// The first folder with a provider for AWS that is new enough, and its newest version.
-fn find_mirror(places: &[PathBuf]) -> Result<Option<(PathBuf, Version)>> {
-    let found = places.iter().find_map(|place| Some((place.clone(), newest(place)?)));
-    if found.is_none() && env::var_os(MIRROR).is_some_and(|named| places == [PathBuf::from(named)]) {
+fn find_mirror(search_dirs: &[PathBuf]) -> Result<Option<(PathBuf, Version)>> {
+    let found = search_dirs.iter().find_map(|dir| Some((dir.clone(), newest(dir)?)));
+    if found.is_none() && env::var_os(MIRROR).is_some_and(|named| search_dirs == [PathBuf::from(named)]) {
         bail!(
             "{MIRROR}: {} has no {PROVIDER} of {OLDEST_PROVIDER} or later for {}: `terraform providers mirror` fills such a folder",
-            places[0].display(),
+            search_dirs[0].display(),
             platform()
         );
     }
@@ -183,7 +182,7 @@ fn platform() -> String {
     format!("{}_{architecture}", env::consts::OS)
 }
 
-/// Installs both, whichever is missing.
+/// Installs both packages, even if only one is missing.
 fn install(shell: &Shell, folder: &Path) -> Result<()> {
     let Some(conda) = Conda::find() else {
         bail!(
@@ -199,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_provider_for_this_machine_is_found_packed_or_not() {
+    fn finds_newest_packed_or_unpacked_provider() {
         let mirror = env::temp_dir().join(format!("xtask-mirror-{}", std::process::id()));
         let folder = mirror.join(PROVIDER);
         let found = || newest(&mirror).map(|version| version.to_string());

@@ -1,8 +1,8 @@
 //! Reads a failed test's output, to decide whether it may be tried again.
 //!
-//! A busy machine can make a test miss a deadline. It cannot excuse a failed request or a second migration: races show up on busy machines first.
+//! A busy machine can make a test miss a deadline. Other failures are never retried, because load also exposes races.
 
-/// The root cause of an error, or the start of a panic's message, that marks a missed deadline. Tokio's timeouts say the same.
+/// Marks a missed deadline, as an error's root cause or the start of a panic message. Matches Tokio's timeout error.
 const DEADLINE: &str = "deadline has elapsed";
 /// The end of the message when a Tokio timeout is unwrapped.
 const ELAPSED: &str = ": Elapsed(())";
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_failure_may() {
+    fn other_failures_are_not_retried() {
         for output in [
             "",
             "Error: the migration was run 2 times\n",

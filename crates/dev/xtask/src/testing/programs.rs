@@ -129,8 +129,8 @@ fn parse(messages: &str) -> Vec<Program> {
         message.profile.filter(|profile| profile.test)?;
         let target = message.target?.name;
         let folder = message.manifest_path?.parent()?.to_owned();
-        let of = folder.file_name()?.to_string_lossy().into_owned();
-        let name = if of == target { of } else { format!("{of}/{target}") };
+        let package = folder.file_name()?.to_string_lossy().into_owned();
+        let name = if package == target { package } else { format!("{package}/{target}") };
         Some(Program {
             name,
             executable: message.executable?,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn test_programs_are_found_where_cargo_says_they_are() {
+    fn test_programs_are_read_from_cargo_output() {
         let messages = r#"
             {"reason":"compiler-artifact","manifest_path":"/r/crates/agent/Cargo.toml","target":{"name":"deployinatord"},"profile":{"test":false},"executable":"/t/deployinatord"}
             {"reason":"compiler-artifact","manifest_path":"/r/crates/agent/Cargo.toml","target":{"name":"agent"},"profile":{"test":true},"executable":"/t/deps/agent-1"}

@@ -164,7 +164,7 @@ impl Runner {
             let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(work)).collect();
             let mut attempts = Vec::new();
             for worker in workers {
-                attempts.extend(worker.join().expect("a worker does not panic")?);
+                attempts.extend(worker.join().expect("worker panicked")?);
             }
             Ok(attempts)
         })

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_that_no_program_has_is_named() {
+    fn unbuilt_test_is_reported() {
         let text = "#[test]\nfn one() {}\nfn helper() {}\n  #[tokio::test]\n  #[should_panic]\n  async fn two() {}\n";
         let sources = [(Path::new("crates/a/src/x.rs"), text), (Path::new("crates/a/src/y.rs"), text)];
         let programs = [

@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// Sources outside of the folder of the crate that compiles them.
-const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
+const EXTERNAL_SOURCES: [(&str, &str); 1] = [("proto", "crates/api")];
 /// Files that every crate is built with.
-const OF_ALL: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
+const WORKSPACE_FILES: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests/cluster";
 const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
 
@@ -63,8 +63,8 @@ impl Changes {
         let has = |folder: &Path| files.iter().any(|file| file.starts_with(folder));
         crates.retain(|_, folder| {
             has(folder)
-                || OF_ALL.iter().any(|file| has(file.as_ref()))
-                || OUTSIDE.iter().any(|(outside, of)| folder == Path::new(of) && has(outside.as_ref()))
+                || WORKSPACE_FILES.iter().any(|file| has(file.as_ref()))
+                || EXTERNAL_SOURCES.iter().any(|(outside, owner)| folder == Path::new(owner) && has(outside.as_ref()))
         });
         Self { root: root.to_owned(), files, crates }
     }
@@ -87,11 +87,8 @@ impl Changes {
     /// Whether a test is of a changed crate. Cluster tests take minutes together, so only those of changed files count.
     pub(crate) fn selects(&self, test: &Test) -> bool {
         if test.program.name != CLUSTER {
-            return test
-                .program
-                .folder
-                .strip_prefix(&self.root)
-                .is_ok_and(|folder| self.has_crate_of(folder));
+            let folder = test.program.folder.strip_prefix(&self.root);
+            return folder.is_ok_and(|folder| self.has_crate_of(folder));
         }
         let module = Path::new(CLUSTER_TESTS).join(test.name.split("::").take(2).collect::<PathBuf>());
         self.files.iter().any(|file| file.with_extension("").starts_with(&module))
@@ -104,7 +101,7 @@ mod tests {
     use crate::testing::programs::Program;
 
     #[test]
-    fn the_tests_of_changed_crates_and_of_changed_cluster_files_are_selected() {
+    fn selects_changed_crates_and_cluster_files() {
         let crates = [
             ("api", "crates/api"),
             ("nixstore", "crates/adapters/nixstore"),

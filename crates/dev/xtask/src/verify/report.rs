@@ -1,13 +1,13 @@
-//! What a check found.
+//! Step results, and the problems that they report.
 
 use std::{fmt, path::PathBuf, process::ExitCode};
 
-use crate::shell::Ran;
+use crate::shell::CommandResult;
 
 /// How a step ended.
 pub(crate) enum StepResult {
     Passed {
-        /// What is worth a line all the same: warnings, the closing lines of the tests.
+        /// Lines to print despite success, such as warnings and test counts.
         notes: Vec<String>,
     },
     Failed {
@@ -20,7 +20,7 @@ pub(crate) enum StepResult {
     },
 }
 
-/// One thing that is wrong, where it is, and what to do about it.
+/// A problem, with its location and suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Problem {
     pub(crate) file: PathBuf,
@@ -50,8 +50,8 @@ impl fmt::Display for Problem {
     }
 }
 
-impl From<Ran> for StepResult {
-    fn from(ran: Ran) -> Self {
+impl From<CommandResult> for StepResult {
+    fn from(ran: CommandResult) -> Self {
         if ran.succeeded { Self::Passed { notes: Vec::new() } } else { Self::Failed { report: ran.unseen } }
     }
 }
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn problems_are_reported_in_file_order() {
         let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::of("a.rs", "long")];
-        let StepResult::Failed { report } = StepResult::from_problems(problems) else { panic!("it passed") };
+        let StepResult::Failed { report } = StepResult::from_problems(problems) else { panic!("expected a failure") };
         assert_eq!(report, "a.rs: long\nb.rs:3: bad");
     }
 }

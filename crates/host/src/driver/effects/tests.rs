@@ -93,7 +93,7 @@ async fn without_a_probe_readiness_or_a_running_process_is_enough() {
 }
 
 #[tokio::test]
-async fn a_keeper_that_does_not_answer_is_told_from_a_service_that_is_not_ready() {
+async fn unresponsive_keeper_differs_from_unready_service() {
     let (world, _, supervisor) = world(Readiness::Notify, None);
     start(&world).await;
     supervisor.say(true, None);
@@ -120,7 +120,7 @@ fn a_lost_notification_does_not_count_against_the_service() {
 }
 
 #[tokio::test]
-async fn a_release_is_not_fetched_while_the_balancer_cannot_be_used() {
+async fn release_is_not_fetched_while_the_balancer_cannot_be_used() {
     let target = Target { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 8080).into() };
     let balancer = FakeBalancer::new();
     let (world, store, _) = world(Readiness::Up, None);
@@ -138,23 +138,23 @@ async fn a_release_is_not_fetched_while_the_balancer_cannot_be_used() {
         |preflight| world.perform(Effect::Stage { ticket: Ticket(1), release: release.clone(), preflight });
     balancer.outage(Some(ports::FaultKind::Permanent));
     let Some(Event::StageEnded { result: Err(fault), .. }) = stage(true).await else {
-        panic!("it was staged")
+        panic!("staging should fail")
     };
     assert!(fault.text.starts_with("the balancer cannot be used: "), "{fault:?}");
     assert_eq!(store.calls(), [], "nothing was fetched");
-    let Some(Event::StageEnded { result, .. }) = stage(false).await else { panic!("another answer") };
+    let Some(Event::StageEnded { result, .. }) = stage(false).await else { panic!("unexpected event") };
     assert_eq!(
         result,
         Ok(()),
         "a release that a host needs to return to service is fetched regardless of the balancer"
     );
     balancer.outage(None);
-    let Some(Event::StageEnded { result, .. }) = stage(true).await else { panic!("another answer") };
+    let Some(Event::StageEnded { result, .. }) = stage(true).await else { panic!("unexpected event") };
     assert_eq!(result, Ok(()));
 }
 
 #[tokio::test]
-async fn a_release_is_verified_while_its_host_leaves_and_again_only_if_that_found_it_changed() {
+async fn release_verified_during_drain_is_rechecked_if_changed() {
     let target = Target { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 8080).into() };
     let (world, store, _) = world(Readiness::Up, None);
     let world = World { balancer: Some((Arc::new(FakeBalancer::new()), target)), ..world };

@@ -61,7 +61,7 @@ async fn world(address: SocketAddr) -> World {
 async fn start(world: &World) -> Result<(), Denied> {
     let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
     let event = world.perform(Effect::VerifyAndStart { ticket: Ticket(1), fence, release: release() }).await;
-    let Some(Event::Started { result, .. }) = event else { panic!("another answer: {event:?}") };
+    let Some(Event::Started { result, .. }) = event else { panic!("unexpected event: {event:?}") };
     result.map(drop)
 }
 
@@ -76,7 +76,7 @@ async fn a_first_start_is_refused_on_a_taken_port() {
     let world = world(listener.local_addr().unwrap()).await;
     let found = world.look_ahead(vec![], true).await.host.expect("an obstacle");
     assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
-    let Err(Denied::Fault(fault)) = start(&world).await else { panic!("it was started, or blamed") };
+    let Err(Denied::Fault(fault)) = start(&world).await else { panic!("expected a fault") };
     assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
     close(listener);
     assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
@@ -85,7 +85,7 @@ async fn a_first_start_is_refused_on_a_taken_port() {
 }
 
 #[tokio::test]
-async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
+async fn listener_that_appears_with_the_start_belongs_to_the_service() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let free = listener.local_addr().unwrap();
     close(listener);
@@ -98,13 +98,13 @@ async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
 }
 
 #[tokio::test]
-async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
+async fn probe_is_ignored_while_port_owner_is_uncertain() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
     // Simulate a change of the service's port to one that is in use.
     world.site.lock().untried = vec![world.address];
     assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
-    let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("its answer counts") };
+    let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("the probe should not run") };
     assert!(why.contains("is taken by"), "{why}");
     close(listener);
     assert_eq!(world.check_responder(), Ok(()));

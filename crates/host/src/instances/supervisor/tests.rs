@@ -63,13 +63,13 @@ fn runs(seen: &Observation) -> Option<(&str, u64)> {
 }
 
 #[tokio::test]
-async fn each_has_a_port_and_a_number_of_its_own() {
+async fn each_instance_has_own_port_and_index() {
     let world = World::new();
     let seen = world.agent(3).start(&launch(2, "a")).await.unwrap();
     assert_eq!((runs(&seen), seen.instances.len(), world.run()), (Some(("a", 2)), 3, 3));
     for (number, keeper) in world.keepers.iter().take(3).enumerate() {
         let started = keeper.started();
-        let environment = &started.first().expect("it was started").environment;
+        let environment = &started.first().expect("the instance should have started").environment;
         assert_eq!(environment["PORT"], (8080 + number).to_string());
         assert_eq!(environment[INSTANCE_VARIABLE], number.to_string());
         assert_eq!(environment["OWN"], "x");
@@ -124,7 +124,7 @@ async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
 
 /// After a reboot one instance failed to start, and a no-op change has since raised the host's own fence.
 #[tokio::test]
-async fn a_missing_one_is_started_under_the_fence_of_the_others() {
+async fn missing_instance_starts_with_shared_fence() {
     let world = World::new();
     let agent = world.agent(3);
     agent.start(&launch(2, "a")).await.unwrap();
@@ -137,7 +137,7 @@ async fn a_missing_one_is_started_under_the_fence_of_the_others() {
 }
 
 #[tokio::test]
-async fn nothing_is_started_while_one_runs_something_else_or_has_seen_a_newer_fence() {
+async fn other_release_or_newer_fence_blocks_start() {
     let world = World::new();
     world.keepers[2].start(&launch(3, "b")).await.unwrap();
     let agent = world.agent(3);
@@ -153,7 +153,7 @@ async fn nothing_is_started_while_one_runs_something_else_or_has_seen_a_newer_fe
 }
 
 #[tokio::test]
-async fn one_that_cannot_be_started_leaves_a_start_that_is_not_over() {
+async fn failed_instance_leaves_start_incomplete() {
     let world = World::new();
     world.keepers[2].script("/b/bin/serve", Program::Missing);
     let agent = world.agent(3);
@@ -161,14 +161,14 @@ async fn one_that_cannot_be_started_leaves_a_start_that_is_not_over() {
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused}");
     let seen = agent.observe().await.unwrap();
     assert_eq!(seen.process, Process::Stopped);
-    assert_eq!(seen.instances.iter().filter(|one| one.is_running()).count(), 2, "and that is said");
+    assert_eq!(seen.instances.iter().filter(|one| one.is_running()).count(), 2, "the state should be reported");
     // The rollback carries the same fence.
     assert_eq!(agent.stop(fence(2), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(world.run(), 0);
 }
 
 #[tokio::test]
-async fn another_number_disturbs_nothing_until_all_are_stopped() {
+async fn new_count_applies_only_after_full_stop() {
     for (before, after) in [(3, 1), (1, 3), (3, 2), (2, 4)] {
         let world = World::new();
         world.agent(before).start(&launch(1, "a")).await.unwrap();
@@ -201,7 +201,7 @@ async fn the_exit_of_any_instance_is_reported() {
         let seen = agent.start(&launch(revision, "a")).await.unwrap();
         let wait = agent.changed(seen.change);
         world.keepers[ends].exit(Exit::Code(9));
-        let news = tokio::time::timeout(Duration::from_secs(20), wait).await.expect("it is told of").unwrap();
+        let news = tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the exit should be reported").unwrap();
         assert!(matches!(news.process, Process::Exited { exit: Exit::Code(9), .. }), "{news:?}");
         agent.stop(fence(revision + 1), GRACE).await.unwrap();
     }
@@ -235,7 +235,7 @@ async fn migrations_run_through_the_first_instance() {
 }
 
 #[tokio::test]
-async fn the_tail_is_that_of_the_instance_that_exited() {
+async fn tail_comes_from_exited_instance() {
     let world = World::new();
     let words = |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
     world.keepers[1].script("/b/bin/serve", words("one\nno room\n"));

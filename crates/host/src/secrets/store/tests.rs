@@ -30,7 +30,7 @@ fn all_text(store: &Store) -> String {
 }
 
 #[test]
-fn a_version_is_written_only_when_complete_and_keeps_every_character() {
+fn version_is_written_complete_and_verbatim() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store(dir.path().join("secrets"));
     let odd = " a\\\n\"b\" $c `d` 'e' #f\r\n\u{feff}\\";

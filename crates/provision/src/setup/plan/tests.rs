@@ -209,7 +209,7 @@ fn edits_are_kept_and_copied_to_new_hosts() {
 }
 
 #[test]
-fn a_file_that_was_prepared_on_a_new_host_adds_to_the_service() {
+fn file_that_was_prepared_on_a_new_host_adds_to_the_service() {
     let mut fleet = Fleet::default().with_new(1);
     fleet.file(0, "90-mine.toml").push_str("service.web.environment.A = 'b'");
     let plan = &fleet.plan(WEB).unwrap()[0];
@@ -274,7 +274,7 @@ fn installed_programs_are_kept_whatever_the_processor() {
 }
 
 #[test]
-fn a_new_host_gets_only_the_named_services_with_the_settings_of_the_others() {
+fn new_host_copies_settings_of_named_services() {
     let mut fleet = Fleet::running(2);
     let files = &mut fleet.hosts[1].facts.files.0;
     files.insert(
@@ -304,7 +304,7 @@ fn a_new_host_gets_only_the_named_services_with_the_settings_of_the_others() {
 }
 
 #[test]
-fn an_account_that_setup_did_not_create_is_warned_of() {
+fn preexisting_account_warns() {
     let mut fleet = Fleet::default().with_new(1);
     fleet.hosts[0].facts.accounts.insert("backup".into(), 34);
     assert!(fleet.plan("--service backup").unwrap()[0].warnings[0].contains("existing account backup"));

@@ -40,7 +40,7 @@ async fn the_connect_limit_covers_the_lookup_and_the_handshake() {
 }
 
 #[tokio::test]
-async fn a_silent_server_exceeds_the_first_byte_limit_or_the_total() {
+async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
     let fixture = Fixture::new();
     let hold = |_, socket: Socket| async move {
         let _open = socket;
@@ -85,7 +85,7 @@ async fn the_size_limit_is_exact() {
 }
 
 #[tokio::test]
-async fn an_endless_body_is_not_read_past_the_size_limit_or_a_prefix() {
+async fn endless_body_is_not_read_past_the_size_limit_or_a_prefix() {
     let pause = Duration::from_millis(1);
     let mut response = endless(pause, Limits { body_bytes: Some(20), ..LIMITS }).await.unwrap();
     assert_eq!(response.bytes().await, Err(Error::TooLarge(20)));

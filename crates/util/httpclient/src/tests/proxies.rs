@@ -55,7 +55,7 @@ async fn a_refusal_names_the_proxy() {
 }
 
 #[tokio::test]
-async fn a_malformed_proxy_is_an_error_and_a_socks_proxy_is_ignored() {
+async fn malformed_proxy_is_an_error_and_a_socks_proxy_is_ignored() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("")]).await;
     let client = fixture.client_with_proxy("http://ann:a@SECRET@proxy.test");

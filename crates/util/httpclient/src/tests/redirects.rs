@@ -49,7 +49,7 @@ async fn headers_stay_with_their_origin() {
 }
 
 #[tokio::test]
-async fn a_range_follows_every_redirect_and_a_known_tag_follows_none() {
+async fn range_follows_every_redirect_and_a_known_tag_follows_none() {
     let fixture = Fixture::new();
     let other = fixture.serve(None, &[ok("")]).await;
     let first = fixture
@@ -71,7 +71,7 @@ async fn a_range_follows_every_redirect_and_a_known_tag_follows_none() {
 }
 
 #[tokio::test]
-async fn a_policy_can_withhold_headers_and_refuse_a_target_before_its_lookup() {
+async fn policy_can_strip_headers_or_refuse_before_lookup() {
     #[derive(Debug)]
     struct Policy;
     impl RedirectPolicy for Policy {
@@ -119,7 +119,7 @@ async fn a_body_is_sent_again_only_to_the_same_origin() {
 }
 
 #[tokio::test]
-async fn a_redirect_to_a_link_local_address_is_refused_before_any_connection() {
+async fn link_local_redirect_is_refused_before_connecting() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[redirect(302, "http://metadata.test/")]).await;
     let result = get(&fixture.client().follow_redirects(1), &server.url("http://127.0.0.1", "/")).await;

@@ -67,7 +67,7 @@ async fn a_truncated_body_is_an_error() {
 }
 
 #[tokio::test]
-async fn an_abandoned_request_closes_its_connection_and_resets_it_if_asked_to() {
+async fn dropped_request_closes_or_resets_connection() {
     let fixture = Fixture::new();
     let (listener, port) = fixture.listen().await;
     for (client, expected) in

@@ -42,7 +42,7 @@ async fn only_remote_addresses_use_a_proxy() {
 }
 
 #[tokio::test]
-async fn a_redirect_may_not_lead_to_any_form_of_link_local_address() {
+async fn redirect_may_not_lead_to_any_form_of_link_local_address() {
     for has_proxy in [false, true] {
         for host in LINK_LOCAL {
             let error = route(&format!("https://{host}/"), has_proxy, true).await.unwrap_err();
@@ -55,7 +55,7 @@ async fn a_redirect_may_not_lead_to_any_form_of_link_local_address() {
 }
 
 #[tokio::test]
-async fn an_unresolved_name_is_left_to_the_proxy_except_in_a_redirect_to_http() {
+async fn proxy_resolves_names_except_in_http_redirects() {
     for url in ["http://unknown.test/", "http://slow.test/"] {
         assert!(matches!(route(url, true, false).await, Ok(Route::Proxy { .. })), "{url}");
         assert!(matches!(route(url, true, true).await, Err(Error::Redirect(_))), "{url}");

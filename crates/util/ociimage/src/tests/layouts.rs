@@ -23,7 +23,7 @@ fn path_of(layout: &Path, descriptor: &Value) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_nested_index_yields_the_platform_and_never_an_attestation() {
+fn nested_index_yields_the_platform_and_never_an_attestation() {
     let dir = tempfile::tempdir().unwrap();
     let layout = dir.path();
     let mut attestation = image("unknown", "sbom").add_to(layout);
@@ -61,7 +61,7 @@ fn one_of_several_images_needs_its_name() {
 }
 
 #[test]
-fn a_blob_must_exist_inside_the_layout_and_match_its_digest() {
+fn blob_must_exist_inside_the_layout_and_match_its_digest() {
     let dir = tempfile::tempdir().unwrap();
     let layout = dir.path().join("layout");
     let outside = dir.path().join("outside");

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_blocks_the_push_and_a_missing_check_is_reported() {
+    fn refusal_blocks_the_push_and_a_missing_check_is_reported() {
         let mut preview = v1::PreviewPushResponse::default();
         let host = "h1".parse().unwrap();
         Finding::NotChecked("WHY").add_to(&mut preview, &host);

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_voters_named_as_lost_are_exactly_those_that_do_not_answer() {
+    fn lost_voters_must_match_unreachable_voters() {
         assert_eq!(check("a b", "c d e", "c d e"), Ok(()));
         assert_eq!(check("", "a b c", "a b c"), Ok(()));
         for (reachable, silent, lost, expected) in [

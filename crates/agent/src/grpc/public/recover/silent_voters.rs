@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_responded_does_not_account_for_its_old_address() {
+    fn host_that_responded_does_not_account_for_its_old_address() {
         let listed = |now: &[(u16, &str)]| {
             listed(names(&[(1, "a"), (2, "b")]), names(now), &["a"].into_iter().collect())
         };

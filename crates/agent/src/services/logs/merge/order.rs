@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn backlogs_are_merged_across_batches_and_a_clock_step_keeps_the_order_of_its_host() {
+    fn merge_keeps_host_order_across_clock_steps() {
         let mut rig = Rig::new();
         assert!(rig.lines(0, &[1, 4, 7, 2]).is_empty());
         assert_eq!(rig.lines(1, &[2, 3]), [1, 2, 3]);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn without_merging_backlogs_come_host_by_host_and_new_lines_at_once() {
+    fn unmerged_backlogs_are_sent_host_by_host() {
         let mut rig = Rig { order: Order::new(2, 3, false), now: Instant::now() };
         assert!(rig.lines(1, &[2, 3]).is_empty());
         assert_eq!(rig.lines(0, &[1, 4]), [1, 4]);
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_host_is_waited_for_once_and_an_unreachable_one_not_at_all() {
+    fn merge_waits_once_for_slow_host_and_skips_unreachable() {
         let mut rig = Rig::new();
         rig.lines(0, &[5]);
         assert_eq!(rig.order.wait(rig.now), WAIT_BUDGET);

@@ -71,7 +71,7 @@ fn target_of(words: &str, to: Option<&str>) -> Result<(Option<String>, bool), St
 }
 
 #[test]
-fn a_roll_back_goes_to_what_was_there_before_and_never_to_what_was_rolled_away_from() {
+fn target_skips_rolled_back_releases() {
     let to = |name: &str, is_default| Ok((Some(name.to_owned()), is_default));
     assert_eq!(target_of("r1 r2 r3", None), to("r2", true));
     assert_eq!(target_of("r1 r2 r3 <r2", None), to("r1", false));
@@ -81,27 +81,27 @@ fn a_roll_back_goes_to_what_was_there_before_and_never_to_what_was_rolled_away_f
     assert_eq!(
         target_of("r1 r2 r1", None),
         to("r2", true),
-        "an older release that was pushed is the newest word"
+        "the latest push wins, even of an older release"
     );
 }
 
 #[test]
-fn a_push_with_a_reason_like_that_of_a_roll_back_is_a_push() {
+fn push_with_rollback_like_reason_stays_a_push() {
     assert_eq!(target_of("r1 r2 r3 ?r4", None), Ok((Some("r3".into()), true)));
 }
 
 #[test]
-fn back_on_what_was_rolled_away_from_all_that_was_before_it_is_there_again() {
+fn redeployed_release_restores_earlier_targets() {
     assert_eq!(target_of("r1 r2 r3 <r2 <r3", None), Ok((Some("r2".into()), true)));
     assert_eq!(target_of("r1 r2 r3 <r2 !r3", None), Ok((Some("r2".into()), true)));
     assert_eq!(target_of("r1 r2 r3 <r2 <r3 <r2", None), Ok((Some("r1".into()), false)));
 }
 
 #[test]
-fn where_nothing_else_is_left_a_release_has_to_be_named() {
+fn exhausted_history_requires_explicit_target() {
     let refused = target_of("r1 r2 r3 <r2 !r1", None).unwrap_err();
     assert!(refused.contains("already rolled back: r2, r3"), "{refused}");
-    assert!(target_of("r2 <r1", None).is_err(), "what is older is no longer known");
+    assert!(target_of("r2 <r1", None).is_err(), "older history was pruned");
     assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r3")), Ok((Some("r3".into()), false)));
     assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r2")), Ok((Some("r2".into()), true)));
     assert!(target_of("r1 r2", Some("x")).unwrap_err().contains("not in the history"));
@@ -135,7 +135,7 @@ fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> St
 }
 
 #[test]
-fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
+fn rollback_skips_held_push_only_if_unapplied() {
     let is_default = |gate: Option<&str>, waves, running| {
         let active = Rollout {
             id: 9,

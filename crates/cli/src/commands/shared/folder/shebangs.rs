@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_points_into_the_build_folder_is_named_with_the_way_out() {
+    fn shebang_into_build_folder_warns_with_fix() {
         for first_lines in [
             "#!ROOT/venv/bin/python3\n",
             "#! ROOT/venv/bin/python3 -u\r\n",

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_push_is_held_if_any_of_its_services_needs_a_person() {
+    fn joint_push_is_held_if_any_of_its_services_needs_a_person() {
         let service = |name: &str, person| ServiceStatus {
             holds: vec![Hold {
                 name: name.into(),

@@ -43,28 +43,28 @@ fn run(runner: &Runner, tests: &[&str]) -> (bool, String, String) {
 
 #[test]
 fn a_missed_deadline_is_retried_once_and_reported() {
-    let (passed, said, runs) = run(&runner(), &["late_once", "good"]);
-    assert!(passed && said.contains("retried: fake late_once"), "{said}");
+    let (passed, output, runs) = run(&runner(), &["late_once", "good"]);
+    assert!(passed && output.contains("retried: fake late_once"), "{output}");
     assert_eq!(runs, "late_once good late_once ");
-    let (passed, said, runs) = run(&runner(), &["late_always"]);
-    assert!(!passed && said.ends_with("tests: 0 passed, 1 failed, 0 skipped"), "{said}");
+    let (passed, output, runs) = run(&runner(), &["late_always"]);
+    assert!(!passed && output.ends_with("tests: 0 passed, 1 failed, 0 skipped"), "{output}");
     assert_eq!(runs, "late_always late_always ");
 }
 
 #[test]
-fn any_other_failure_ends_the_run_though_a_second_try_would_pass() {
-    let (passed, said, runs) = run(&runner(), &["wrong_once", "good"]);
-    assert!(!passed && said.contains("run 2 times") && said.contains("1 tests were not started"), "{said}");
+fn other_failures_stop_the_run_without_retry() {
+    let (passed, output, runs) = run(&runner(), &["wrong_once", "good"]);
+    assert!(!passed && output.contains("run 2 times") && output.contains("1 tests were not started"), "{output}");
     assert_eq!(runs, "wrong_once ");
 }
 
 #[test]
-fn a_test_that_aborts_exits_early_or_hangs_fails_and_hides_no_other() {
+fn abort_early_exit_or_hang_fails_only_that_test() {
     let runner = Runner { keep_going: true, ..runner() };
-    let (_, said, _) = run(&runner, &["aborts", "exits", "good"]);
-    assert!(said.ends_with("tests: 1 passed, 2 failed, 0 skipped"), "{said}");
-    let (passed, said, _) = run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
-    assert!(!passed && said.contains("ended after 1 s"), "{said}");
+    let (_, output, _) = run(&runner, &["aborts", "exits", "good"]);
+    assert!(output.ends_with("tests: 1 passed, 2 failed, 0 skipped"), "{output}");
+    let (passed, output, _) = run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
+    assert!(!passed && output.contains("ended after 1 s"), "{output}");
 }
 
 #[test]
@@ -76,8 +76,8 @@ fn a_repeat_runs_only_the_failed_tests_unless_one_is_gone() {
 
 #[test]
 fn a_skip_is_named_and_fails_in_ci() {
-    let (passed, said, _) = run(&Runner { allows_skips: true, ..runner() }, &["skips"]);
-    assert!(passed && said.contains("skipped: fake skips: no ssh-keygen"), "{said}");
-    let (passed, said, _) = run(&runner(), &["skips"]);
-    assert!(!passed && said.contains("every selected test must run"), "{said}");
+    let (passed, output, _) = run(&Runner { allows_skips: true, ..runner() }, &["skips"]);
+    assert!(passed && output.contains("skipped: fake skips: no ssh-keygen"), "{output}");
+    let (passed, output, _) = run(&runner(), &["skips"]);
+    assert!(!passed && output.contains("every selected test must run"), "{output}");
 }

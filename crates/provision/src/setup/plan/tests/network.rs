@@ -90,7 +90,7 @@ fn a_limit_of_the_agent_port_is_kept() {
 }
 
 #[test]
-fn a_service_port_that_is_open_to_everyone_is_warned_of() {
+fn public_service_port_warns() {
     let warnings = |rules| {
         let mut fleet = with_ufw(with_caddy(Fleet::default().with_new(1), "2.6.2"), rules);
         fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
@@ -126,7 +126,7 @@ fn a_rule_for_the_private_interface_admits_no_visitors() {
 }
 
 #[test]
-fn a_new_host_outside_the_private_network_is_warned_of() {
+fn host_outside_private_network_warns() {
     let mut fleet = with_eth1(Fleet::default().with_new(1));
     fleet.apply();
     let doubts = with_eth1(fleet.with_new(1)).whole_plan("").unwrap().doubts;

@@ -31,7 +31,7 @@ fn site(fleet: &Fleet) -> &str {
 }
 
 #[test]
-fn the_site_follows_the_hosts_and_a_repeated_run_reloads_nothing() {
+fn site_follows_the_hosts_and_a_repeated_run_reloads_nothing() {
     let mut fleet = serving(2, "2.6.2").with_new(1);
     assert!(site(&fleet).contains("reverse_proxy 10.0.0.1:8080 10.0.0.2:8080 {"));
     fleet.apply_with("");
@@ -48,7 +48,7 @@ fn the_site_follows_the_hosts_and_a_repeated_run_reloads_nothing() {
 }
 
 #[test]
-fn the_checks_of_a_single_host_name_their_port_in_each_version_of_caddy() {
+fn single_host_check_sets_port_in_all_caddy_versions() {
     assert!(site(&serving(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#));
     let recent = serving(1, "v2.10.2 h1:abc=");
     assert!(
@@ -62,7 +62,7 @@ fn the_checks_of_a_single_host_name_their_port_in_each_version_of_caddy() {
 }
 
 #[test]
-fn a_former_port_stays_in_the_site_while_a_process_listens_on_it() {
+fn former_port_stays_in_the_site_while_a_process_listens_on_it() {
     let mut fleet = serving(2, "2.9.0");
     fleet.hosts[1].facts.ports_in_use = vec![8080];
     for options in ["--service web --port 9000", ""] {
@@ -104,7 +104,7 @@ fn each_service_gets_a_free_check_port() {
 }
 
 #[test]
-fn a_second_front_gets_the_page_of_the_first_and_no_domain_removes_both() {
+fn second_front_copies_page_and_no_domain_removes_both() {
     let mut fleet = serving(2, "2.9.0");
     fleet.hosts[0].facts.caddy.files.insert("web.html".into(), "mine".into());
     fleet.apply_with(&format!("{SHOP} --front h2"));
@@ -182,7 +182,7 @@ fn an_unsuitable_front_is_refused() {
 }
 
 #[test]
-fn an_open_admin_endpoint_and_public_addresses_are_warned_of() {
+fn open_admin_endpoint_and_public_addresses_warn() {
     let mut fleet = with_caddy(Fleet::default().with_new(2), "2.6.2");
     assert!(fleet.whole_plan(SHOP).unwrap().fronts[0].warnings.is_empty());
     fleet.hosts[0].facts.caddy.caddyfile = Some(":80 {\n}".into());
@@ -195,7 +195,7 @@ fn an_open_admin_endpoint_and_public_addresses_are_warned_of() {
 }
 
 #[test]
-fn a_new_service_with_a_domain_leaves_the_probe_to_the_release() {
+fn new_service_with_a_domain_leaves_the_probe_to_the_release() {
     let probe = |options: &str| {
         let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
         fleet.apply_with(&format!("--service api --port 9000 {options}"));
@@ -207,7 +207,7 @@ fn a_new_service_with_a_domain_leaves_the_probe_to_the_release() {
 }
 
 #[test]
-fn a_public_front_host_is_warned_of() {
+fn public_front_host_warns() {
     let mut fleet = with_caddy(Fleet::default().with_new(1), "2.6.2");
     fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
     assert!(fleet.plan(SHOP).unwrap()[0].warnings[0].contains("bypass Caddy"));

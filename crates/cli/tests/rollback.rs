@@ -44,7 +44,7 @@ async fn rollback(agent: &FakeAgent, more: &[&str]) -> Output {
 }
 
 #[tokio::test]
-async fn to_a_named_release_is_a_push_of_it_whose_reason_names_it() {
+async fn rollback_to_release_pushes_it_with_reason() {
     let agent = agent(Some(fleet::rollout())).await;
     let output = rollback(&agent, &["--to", "dir-1", "--by", "ann", "--reason", "ugly"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
@@ -60,7 +60,7 @@ async fn to_a_named_release_is_a_push_of_it_whose_reason_names_it() {
 }
 
 #[tokio::test]
-async fn the_fleet_goes_by_itself_only_where_it_would_go_to_the_release_that_is_named() {
+async fn fleet_rollback_is_used_only_if_target_matches() {
     let idle = agent(None).await;
     rollback(&idle, &["--to", "dir-0000"]).await;
     assert_eq!(requests(&idle), (vec![], 1));
@@ -75,7 +75,7 @@ async fn the_fleet_goes_by_itself_only_where_it_would_go_to_the_release_that_is_
 }
 
 #[tokio::test]
-async fn a_fleet_that_goes_back_already_is_not_asked_again() {
+async fn running_rollback_is_not_requested_again() {
     let back = || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
     let wanted = Rollout { kind: RolloutKind::Rollback.into(), ..back() };
     let failed = Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..back() };
@@ -93,7 +93,7 @@ async fn a_fleet_that_goes_back_already_is_not_asked_again() {
 }
 
 #[tokio::test]
-async fn what_begins_after_a_roll_back_is_named_with_how_to_prevent_it() {
+async fn rollback_warns_about_queued_rollout() {
     let active = Rollout { kind: RolloutKind::Rollback.into(), ..completed(42, "dir-0000") };
     let active = Rollout { phase: fleet::in_phase(RolloutWord::Rolling), ..active };
     let agent = agent(Some(active.clone())).await;
@@ -120,7 +120,7 @@ async fn legacy_agent(found: &str) -> FakeAgent {
 }
 
 #[tokio::test]
-async fn an_agent_that_takes_no_id_is_told_where_the_release_came_from() {
+async fn older_agent_gets_source_instead_of_id() {
     let same = legacy_agent("dir-0000").await;
     rollback(&same, &["--to", "dir-0000"]).await;
     assert_eq!(requests(&same).0, ["dir-0000", "/srv/releases/dir-0000"]);

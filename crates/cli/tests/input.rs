@@ -24,11 +24,11 @@ fn two_services() -> StatusResponse {
 }
 
 #[tokio::test]
-async fn the_only_service_needs_no_name_and_of_several_one_has_to_be_named() {
-    for typed in [&["pause"][..], &["pause", "web"], &["pause", "--service", "web"]] {
+async fn service_name_is_required_only_if_ambiguous() {
+    for input in [&["pause"][..], &["pause", "web"], &["pause", "--service", "web"]] {
         let agent = agent().await;
-        let output = run(&[&agent], typed).await;
-        assert_eq!(output.code, Some(0), "{typed:?}: {}", output.err);
+        let output = run(&[&agent], input).await;
+        assert_eq!(output.code, Some(0), "{input:?}: {}", output.err);
         let asked = operations(&agent);
         assert!(matches!(&asked[..], [Operation::Pause(pause)] if pause.service == "web"), "{asked:?}");
     }
@@ -40,7 +40,7 @@ async fn the_only_service_needs_no_name_and_of_several_one_has_to_be_named() {
 }
 
 #[tokio::test]
-async fn a_release_is_named_by_the_beginning_of_its_id() {
+async fn release_is_selected_by_id_prefix() {
     let agent = agent().await;
     let output =
         run(&[&agent], &["migration", "resolve", "dir-2", "succeeded", "--reason", "seen", "--yes"]).await;
@@ -56,16 +56,16 @@ async fn a_release_is_named_by_the_beginning_of_its_id() {
         run(&[&agent], &["migration", "resolve", "dir-", "succeeded", "--reason", "seen", "--yes"]).await;
     assert_eq!(output.code, Some(5), "{}", output.err);
     assert!(output.err.contains("dir-1111, dir-2222"), "{}", output.err);
-    assert_eq!(operations(&agent).len(), before.len(), "what is not clear is not asked for");
+    assert_eq!(operations(&agent).len(), before.len(), "ambiguous input must send no request");
 }
 
 #[tokio::test]
-async fn an_empty_list_of_agents_is_none_and_does_not_stand_in_usage_lines() {
+async fn empty_agent_list_is_treated_as_unset() {
     let agent = agent().await;
     let address = agent.address().to_string();
     for listed in ["", ",", "h1:port"] {
-        let typed = ["status", "--agent", &address];
-        let output = ended(command(&[], &typed).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
+        let input = ["status", "--agent", &address];
+        let output = ended(command(&[], &input).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
         assert_eq!(output.code, Some(0), "{listed:?}: {}", output.err);
     }
     let listed = format!("{address},");
@@ -76,7 +76,7 @@ async fn an_empty_list_of_agents_is_none_and_does_not_stand_in_usage_lines() {
 }
 
 #[tokio::test]
-async fn a_policy_is_read_from_standard_input_and_what_it_changes_is_told() {
+async fn policy_is_read_from_stdin_and_diffed() {
     let agent = agent().await;
     let agents = [agent.address().to_string()];
     let utf16: Vec<u8> = "\u{feff}soak = \"300ms\"\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -109,7 +109,7 @@ async fn a_status_without_a_majority_says_what_to_do() {
 const UNKNOWN_VALUE: i32 = 99;
 
 #[tokio::test]
-async fn words_of_newer_agents_are_told_by_their_number() {
+async fn unknown_enum_values_are_shown_as_numbers() {
     let mut newer = fleet::status();
     let service = &mut newer.services[0];
     let active = service.active.as_mut().unwrap();
@@ -138,7 +138,7 @@ async fn words_of_newer_agents_are_told_by_their_number() {
 }
 
 #[tokio::test]
-async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
+async fn pushing_current_release_reports_no_change() {
     let release = Some(fleet::release("dir-1111"));
     let script = || Script {
         push: Some(Ok(PushResponse {
