@@ -13,16 +13,17 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
-    fleet::{SERVICE, FleetOptions},
+    fleet::{FleetOptions, SERVICE},
     programs::Programs,
     releases::{self, Recipe},
 };
 use tokio::task::spawn_blocking;
 
 use crate::{
-    Run, origin,
-    report::{Figure, Section, Table},
+    Run,
     fixture::Fixture,
+    origin,
+    report::{Figure, Section, Table},
     stats::{Samples, median, ms},
 };
 
@@ -66,9 +67,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ratios.push(took.as_secs_f64() / unsynced.as_secs_f64());
     }
     let ratio = median(ratios);
-    let what = format!("{files} MB in an archive of {packed} MB: time by that of `curl`, `zstd` and `tar`");
+    let what = format!("{files} MB in an archive of {packed} MB: time / that of `curl`, `zstd` and `tar`");
     let figure = Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio");
-    let mut table = Table::new("The times", ["what", "p50", "samples"]);
+    let mut table = Table::new("Times", ["measurement", "p50", "samples"]);
     for (what, times) in [
         ("`curl`, `zstd` and `tar` in a pipe", bare),
         ("the same, then `sync`", flushed),

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use demo::{
-    fleet::{BESIDE_PORT, SERVICE, FleetOptions},
+    fleet::{BESIDE_PORT, FleetOptions, SERVICE},
     load::{Load, LoadOptions},
 };
 use localbalancer::GroupOptions;
 
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     report::{Figure, Section},
-    fixture::{Service, Fixture, policy},
 };
 
 /// The target duration of the rollout with long drains.
@@ -30,7 +30,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 
 async fn serving(run: &Run, hosts: usize, beside: bool) -> Result<(Fixture, &'static str)> {
     let service = if beside { format!("beside = {BESIDE_PORT}\n") } else { String::new() };
-    let fixture = Fixture::formed(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() }).await?;
+    let fixture =
+        Fixture::formed(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() }).await?;
     fixture.roll(0, &fixture.release("a", Service::default())?, &policy(1, Duration::ZERO)).await?;
     if beside {
         // The first overlap waits for its drain; the figures are of the later ones.
@@ -64,7 +65,8 @@ async fn long_drains(run: &Run, beside: bool) -> Result<Figure> {
         ..GroupOptions::default()
     };
     fixture.balancer.configure(SERVICE, slow);
-    let took = fixture.roll(0, &fixture.release("b", Service::default())?, &policy(1, 5 * second)).await?.took();
+    let took =
+        fixture.roll(0, &fixture.release("b", Service::default())?, &policy(1, 5 * second)).await?.took();
     let what = format!("{hosts} hosts, one at a time, drains of {deregistration_delay:?}, {label}");
     let figure = Figure::new(what, format!("{} s", took.as_secs()), 1).number(took.as_secs_f64(), "s");
     Ok(if beside { figure.target(format!("< {} s", TARGET.as_secs()), took < TARGET) } else { figure })

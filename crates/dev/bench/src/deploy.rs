@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{
-    fleet::{BESIDE_PORT, SERVICE_PORT, FleetOptions},
+    fleet::{BESIDE_PORT, FleetOptions, SERVICE_PORT},
     load::{Load, LoadOptions},
 };
 use tokio::{
@@ -21,8 +21,8 @@ use tokio::{
 
 use crate::{
     Run,
+    fixture::{Fixture, Service},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture},
     stats::median,
 };
 
@@ -49,12 +49,12 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let rounds = run.size(1, 5);
     let ideal = (APPLICATION.start + model::policy::DEFAULTS.soak).as_secs_f64();
-    let mut table = Table::new("Medians", ["hosts", "tool", "update", "by ideal", "rollback"]);
+    let mut table = Table::new("Medians", ["hosts", "tool", "update", "update / ideal", "rollback"]);
     for hosts in [3, 10].into_iter().take(run.size(1, 2)) {
         let (ours, requests) = with_agents(run, hosts, rounds).await?;
         let script = with_script(run, hosts, rounds).await?;
         let ratio = median(ours.updates.iter().copied()) / ideal;
-        let what = format!("update of {hosts} hosts, by the application's start plus one soak");
+        let what = format!("update of {hosts} hosts: wall time / ideal time");
         section.figures.push(Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
         section
             .notes
@@ -83,8 +83,11 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
         beside_fallback = true
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}\n"
     );
-    let fixture =
-        Fixture::over_tls(&run.dir, FleetOptions { hosts, unprobed: true, service, ..FleetOptions::default() }).await?;
+    let fixture = Fixture::over_tls(
+        &run.dir,
+        FleetOptions { hosts, unprobed: true, service, ..FleetOptions::default() },
+    )
+    .await?;
     let checks = format!(
         "health_uri /
         health_port {CHECK_PORT}
@@ -178,7 +181,12 @@ async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
     );
     fs::write(fixture.dir().join("Caddyfile"), config)?;
     let mut command = Command::new("caddy");
-    command.arg("run").current_dir(fixture.dir()).stderr(Stdio::null()).kill_on_drop(true).env("no_proxy", "*");
+    command
+        .arg("run")
+        .current_dir(fixture.dir())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .env("no_proxy", "*");
     command.envs(["XDG_CONFIG_HOME", "XDG_DATA_HOME"].map(|name| (name, fixture.dir())));
     let child = command.spawn().context("start caddy")?;
     let site = SocketAddr::new(ip, SITE_PORT);

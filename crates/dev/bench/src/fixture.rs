@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, deployinator_client::DeployinatorClient, watch_response::Item};
 use demo::{
-    fleet::{Fleet, SERVICE, FleetOptions},
+    fleet::{Fleet, FleetOptions, SERVICE},
     programs::Programs,
     reaper,
     releases::{self, Recipe},
@@ -61,7 +61,8 @@ pub(crate) fn since(from: SystemTime, to: SystemTime) -> Duration {
 impl Fixture {
     /// Starts a plaintext fleet without a release, and waits until it has formed.
     pub(crate) async fn formed(parent: &Path, options: FleetOptions) -> Result<Self> {
-        let mut fixture = Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await?;
+        let mut fixture =
+            Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await?;
         fixture.form().await?;
         Ok(fixture)
     }
@@ -182,7 +183,12 @@ impl Fixture {
     }
 
     /// Pushes a release through one agent and waits there until its rollout has completed.
-    pub(crate) async fn roll(&self, number: usize, source: &str, policy: &v1::Policy) -> Result<CompletedRollout> {
+    pub(crate) async fn roll(
+        &self,
+        number: usize,
+        source: &str,
+        policy: &v1::Policy,
+    ) -> Result<CompletedRollout> {
         let mut client = self.client(number).await?;
         let pushed = SystemTime::now();
         let push = self.push(&mut client, source, policy).await?;

@@ -54,7 +54,11 @@ impl BareCluster {
             let requests = child.stdin.take();
             let responses = child.stdout.take();
             let responses = BufReader::new(responses.context("a node's stdout")?).lines();
-            nodes.push(NodeProcess { _child: child, requests: requests.context("a node's stdin")?, responses });
+            nodes.push(NodeProcess {
+                _child: child,
+                requests: requests.context("a node's stdin")?,
+                responses,
+            });
         }
         let mut floor = Self { nodes };
         floor.commits(1, 1).await?;
@@ -78,14 +82,17 @@ impl BareCluster {
 
 impl NodeProcess {
     async fn commits(&mut self, times: usize, commits: usize) -> Result<Option<Samples>> {
-        self.requests.write_all(format!("{times} {commits}\n").as_bytes()).await.context("write to a bare node")?;
+        self.requests
+            .write_all(format!("{times} {commits}\n").as_bytes())
+            .await
+            .context("write to a bare node")?;
         let response = self.responses.next_line().await.context("read from a bare node")?;
         let Some(response) = response else { bail!("a bare node ended") };
         if response == node::NOT_LEADER {
             return Ok(None);
         }
-        let micros: Vec<u64> =
-            serde_json::from_str(&response).with_context(|| format!("parse a bare node's response: {response}"))?;
+        let micros: Vec<u64> = serde_json::from_str(&response)
+            .with_context(|| format!("parse a bare node's response: {response}"))?;
         Ok(Some(micros.into_iter().map(Duration::from_micros).collect()))
     }
 }

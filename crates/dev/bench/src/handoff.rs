@@ -13,9 +13,9 @@ use demo::fleet::FleetOptions;
 use crate::{
     Run, agentlog,
     etcd::{self, Etcd},
+    fixture::{Fixture, Service, policy},
     floor::BareCluster,
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy},
     stats::{Samples, ms},
 };
 
@@ -29,7 +29,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let pushes = run.size(2, 12);
     let times = run.size(5, 40);
     let agent = "log = \"info,agent=debug\"\nlog_format = \"json\"\n".to_owned();
-    let fixture = Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+    let fixture =
+        Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
     let policy = policy(1, Duration::ZERO);
     let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
@@ -67,24 +68,22 @@ fn summarize(run: &Run, ours: &Samples, bare: &Samples, etcd: Option<&(String, S
     let mut section = run.section();
     let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
     let ratio = micros(ours.p50()) / micros(bare.p50()).max(1.0);
-    let figure = Figure::new("handoff by a bare commit, p50", format!("{ratio:.2}"), ours.len());
+    let figure = Figure::new("handoff time / bare commit time, p50", format!("{ratio:.2}"), ours.len());
     section.figures.push(figure.number(ratio, "ratio"));
     if let Some((version, theirs)) = etcd {
         for (name, ours, theirs) in [("p50", ours.p50(), theirs.p50()), ("p99", ours.p99(), theirs.p99())] {
             let ratio = micros(ours) / micros(theirs).max(1.0);
             let figure = Figure::new(
-                format!("handoff by that of {version}, {name}"),
+                format!("handoff time / that of {version}, {name}"),
                 format!("{ratio:.2}"),
                 bare.len(),
             );
             section.figures.push(figure.number(ratio, "ratio").target("≤ 1", ratio <= 1.0));
         }
     } else {
-        section
-            .notes
-            .push("etcd is not installed here: the only baseline is a bare commit.".into());
+        section.notes.push("etcd is not installed here: the only baseline is a bare commit.".into());
     }
-    let mut table = Table::new("The times", ["what", "p50", "p99", "samples"]);
+    let mut table = Table::new("Times", ["measurement", "p50", "p99", "samples"]);
     let mut row = |what: String, samples: &Samples| {
         table.row([what, ms(samples.p50()), ms(samples.p99()), samples.len().to_string()]);
     };

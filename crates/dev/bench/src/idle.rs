@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy},
     stats::median,
 };
 
@@ -43,11 +43,8 @@ enum Role {
     Follower,
 }
 
-const ROLES: [(Role, &str); 3] = [
-    (Role::Leader, "agent that leads"),
-    (Role::Voter, "agent with a vote"),
-    (Role::Follower, "agent that follows"),
-];
+const ROLES: [(Role, &str); 3] =
+    [(Role::Leader, "leader"), (Role::Voter, "voter"), (Role::Follower, "follower")];
 
 /// The resource usage of one process.
 #[derive(Debug, Clone, Copy)]
@@ -118,7 +115,7 @@ async fn sample(run: &Run, fixture: &Fixture) -> Result<Sample> {
 fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     let mut table = Table::new(
         "Monitoring off → on, median",
-        ["process", "resident", "of that its own memory", "of a core"],
+        ["process", "resident", "anonymous memory", "CPU (one core)"],
     );
     let mut worst: f64 = 0.0;
     for (role, name) in ROLES {
@@ -144,9 +141,13 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     let highest = on.agents.keys().map(|pid| on.usage[pid].rss_mb).fold(0.0, f64::max);
     let samples = on.agents.len();
     section.figures.extend([
-        Figure::new("agent at rest with monitoring, resident, most", format!("{highest:.2} MB"), samples)
-            .number(highest, "MB"),
-        Figure::new("resident with monitoring by without, worst role", format!("{worst:.3}"), samples)
+        Figure::new(
+            "agent at rest with monitoring, maximum resident memory",
+            format!("{highest:.2} MB"),
+            samples,
+        )
+        .number(highest, "MB"),
+        Figure::new("resident memory with / without monitoring, worst role", format!("{worst:.3}"), samples)
             .number(worst, "ratio")
             .target(format!("≤ {MONITORING_RATIO}"), worst <= MONITORING_RATIO),
     ]);
@@ -168,10 +169,16 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         let figure = Figure::new(what, format!("{value:.2} {unit}"), samples).number(value, unit);
         section.figures.push(figure.target(format!("≤ {limit} {unit}"), value <= limit));
     };
-    figure("agent at rest, resident, most", highest(&agent_usage, |t| t.rss_mb), "MB", AGENT_MB, agents.len());
-    figure("agent at rest, of a core, most", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
     figure(
-        "supervisor at rest, resident, most",
+        "agent at rest, maximum resident memory",
+        highest(&agent_usage, |t| t.rss_mb),
+        "MB",
+        AGENT_MB,
+        agents.len(),
+    );
+    figure("agent at rest, maximum CPU use", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
+    figure(
+        "supervisor at rest, maximum resident memory",
         highest(&keeper_usage, |t| t.rss_mb),
         "MB",
         KEEPER_MB,
@@ -179,11 +186,11 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
     );
     let programs = [("deployinatord", &fixture.programs().agent), ("deployinator", &fixture.programs().cli)];
     for (name, path) in programs {
-        figure(&format!("program {name}"), size_mb(path), "MB", PROGRAM_MB, 1);
+        figure(&format!("size of {name}"), size_mb(path), "MB", PROGRAM_MB, 1);
     }
     let mut table = Table::new(
-        "Each kind of process, median",
-        ["process", "resident", "of that its own memory", "of a core", "number"],
+        "Medians per process",
+        ["process", "resident", "anonymous memory", "CPU (one core)", "number"],
     );
     let mut row = |name: &str, usage: &[Usage]| {
         let of = |metric: fn(&Usage) -> f64| median(usage.iter().map(metric));

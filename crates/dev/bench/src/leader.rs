@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, event::Detail, events_response::Item};
-use demo::fleet::{SERVICE, FleetOptions};
+use demo::fleet::{FleetOptions, SERVICE};
 use rustix::process::Signal;
 use tokio::{
     sync::mpsc,
@@ -16,8 +16,8 @@ use tokio::{
 
 use crate::{
     Run, agentlog,
+    fixture::{Fixture, Service, policy, since},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy, since},
     stats::{Samples, ms},
 };
 
@@ -51,21 +51,26 @@ struct Failover {
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let agent = "log_format = \"json\"\n".to_owned();
-    let mut fixture = Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+    let mut fixture =
+        Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
     let service = Service { start: START_DELAY, ..Service::default() };
     let releases = [fixture.release("a", service)?, fixture.release("b", service)?];
     for release in &releases {
         fixture.roll(0, release, &policy(1, Duration::ZERO)).await.context("stage both releases")?;
     }
     let mut section = run.section();
-    let mut table = Table::new("The times", ["what", "p50", "most", "samples"]);
+    let mut table = Table::new("Times", ["measurement", "p50", "maximum", "samples"]);
     let mut pushes = 0;
     for (loss, times) in [(Loss::Killed, run.size(1, 7)), (Loss::Stopped, run.size(1, 15))] {
         let mut elected = Samples::default();
         let mut resumed = Samples::default();
         for _ in 0..times {
             let failover = measure_failover(&mut fixture, &releases[pushes % 2], loss).await?;
-            eprintln!("  {loss:?}: elected after {}, resumed after {}", ms(failover.elected), ms(failover.resumed));
+            eprintln!(
+                "  {loss:?}: elected after {}, resumed after {}",
+                ms(failover.elected),
+                ms(failover.resumed)
+            );
             elected.push(failover.elected);
             resumed.push(failover.resumed);
             pushes += 1;
@@ -75,13 +80,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
             Loss::Stopped => ("stopped (SIGTERM)", STOP_TARGET),
         };
         let figure =
-            Figure::new(format!("leader {what} → the rollout goes on, most"), ms(resumed.max()), times);
+            Figure::new(format!("leader {what} → rollout resumes, maximum"), ms(resumed.max()), times);
         section.figures.push(
             figure
                 .number(resumed.max().as_secs_f64() * 1000.0, "ms")
                 .target(format!("≤ {}", ms(limit)), resumed.max() <= limit),
         );
-        for (name, samples) in [("another one leads", &elected), ("the rollout goes on", &resumed)] {
+        for (name, samples) in [("new leader elected", &elected), ("rollout resumes", &resumed)] {
             let cells =
                 [format!("{what} → {name}"), ms(samples.p50()), ms(samples.max()), samples.len().to_string()];
             table.row(cells);

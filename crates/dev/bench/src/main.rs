@@ -12,6 +12,7 @@ mod archive;
 mod beside;
 mod deploy;
 mod etcd;
+mod fixture;
 mod floor;
 mod handoff;
 mod idle;
@@ -24,7 +25,6 @@ mod report;
 mod responder;
 mod scale;
 mod spread;
-mod fixture;
 mod stats;
 mod tls;
 mod traffic;
@@ -152,9 +152,9 @@ impl Part {
             Self::Responder => "The check responder",
             Self::Traffic => "Traffic between agents",
             Self::Archive => "Fetching an archive",
-            Self::Tls => "What TLS adds",
-            Self::Beside => "Starting beside the old release",
-            Self::Peers => "Beside a script and Ansible",
+            Self::Tls => "TLS overhead",
+            Self::Beside => "Blue-green updates",
+            Self::Peers => "Compared with a script and Ansible",
             Self::Scale => "Many agents",
             Self::Spread => "Uploads and transfers between hosts",
             Self::Files => "Releases of many files",

@@ -15,8 +15,8 @@ use demo::{
 use self::breakdown::{Breakdown, Gap};
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy},
     stats::{Samples, median, ms},
 };
 
@@ -65,18 +65,24 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     for number in 1..=times {
         let release = fixture.release(&format!("r{number}"), SERVICE)?;
         let rolled = fixture.roll(0, &release, &policy).await?;
-        let breakdown = Breakdown::of(&rolled, &fixture.timeline()?, &fixture.target_changes(), slots as usize, SOAK)?;
-        eprintln!("  {hosts} hosts, {slots} at once: {} of {} ideal", ms(breakdown.wall), ms(breakdown.ideal));
+        let breakdown =
+            Breakdown::of(&rolled, &fixture.timeline()?, &fixture.target_changes(), slots as usize, SOAK)?;
+        eprintln!(
+            "  {hosts} hosts, {slots} at once: {} of {} ideal",
+            ms(breakdown.wall),
+            ms(breakdown.ideal)
+        );
         breakdowns.push(breakdown);
     }
     let totals = load.stop().await;
     anyhow::ensure!(totals.failed == 0, "{} requests failed: {:?}", totals.failed, totals.reasons);
     let what = if slots == 1 { "one at a time".to_owned() } else { format!("{slots} at once") };
     let ratio = median(breakdowns.iter().map(Breakdown::ratio));
-    let service_time: Samples = breakdowns.iter().flat_map(|breakdown| breakdown.service_time.iter().copied()).collect();
+    let service_time: Samples =
+        breakdowns.iter().flat_map(|breakdown| breakdown.service_time.iter().copied()).collect();
     section.figures.push(
         Figure::new(
-            format!("rollout over {hosts} hosts, {what}: wall time by ideal"),
+            format!("rollout over {hosts} hosts, {what}: wall time / ideal time"),
             format!("{ratio:.3}"),
             times,
         )
@@ -95,7 +101,7 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     let mean = service_time.sum() / u32::try_from(service_time.len().max(1))?;
     section.figures.push(
         Figure::new(
-            format!("{hosts} hosts, {what}: of that the service itself, a host"),
+            format!("{hosts} hosts, {what}: the service's own time per host"),
             ms(mean),
             service_time.len(),
         )
@@ -106,7 +112,7 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
 }
 
 fn gaps(title: &str, breakdowns: &[Breakdown]) -> Table {
-    let mut table = Table::new(title, ["what", "p50", "p99", "times", "total per rollout"]);
+    let mut table = Table::new(title, ["measurement", "p50", "p99", "times", "total per rollout"]);
     for gap in Gap::ALL {
         let samples: Samples = breakdowns.iter().flat_map(|breakdown| breakdown.gaps_of(gap)).collect();
         let rollouts = u32::try_from(breakdowns.len().max(1)).unwrap_or(1);

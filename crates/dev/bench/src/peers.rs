@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep};
 use self::tool::{Peer, Tool};
 use crate::{
     Run,
+    fixture::{CompletedRollout, Service},
     overhead::breakdown::Breakdown,
     report::{Figure, Section, Table},
-    fixture::{CompletedRollout, Service},
     stats::median,
 };
 
@@ -32,7 +32,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut tools = vec![Tool::Deployinator, Tool::Script];
     match tool::ansible().filter(|_| !run.quick) {
         Some(version) => {
-            section.notes.push(format!("Ansible is `{version}`, with a local connection. It asks once a second, and waits out ten tries where a release exits."));
+            section.notes.push(format!("Ansible is `{version}`, with a local connection. It polls once a second, and makes all ten attempts even if the release has exited."));
             tools.push(Tool::Ansible);
         }
         None => section.notes.push("Ansible was left out: it needs ansible-playbook, and a full run.".into()),
@@ -50,14 +50,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
     }
     let best_other = peers[1..].iter().map(|(_, ratios, _)| median(ratios.clone())).fold(f64::MAX, f64::min);
-    let head =
-        ["tool", "a release that exits is taken back in", "hosts left out after SIGKILL", "failed requests"];
-    let mut table = Table::new("When something goes wrong", head);
+    let head = ["tool", "rollback of a crashing release", "hosts left out after SIGKILL", "failed requests"];
+    let mut table = Table::new("Failure handling", head);
     for (mut peer, ratios, failed) in peers {
         let tool = peer.tool;
         let samples = ratios.len();
         let ratio = median(ratios);
-        let figure = Figure::new(format!("{tool:?}: wall time by ideal"), format!("{ratio:.2}"), samples);
+        let figure = Figure::new(format!("{tool:?}: wall time / ideal time"), format!("{ratio:.2}"), samples);
         let figure = figure.number(ratio, "ratio");
         section.figures.push(match tool {
             Tool::Deployinator => figure.target("the lowest", ratio < best_other),
@@ -76,7 +75,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ]);
     }
     section.tables.push(table);
-    section.notes.push("Of Deployinator, the command line and the changing host's agent are killed, and the agent is started again as by systemd. The other tools are not run again.".into());
+    section.notes.push("For Deployinator, the command line and the changing host's agent are killed, and the agent is restarted as systemd would do. The other tools are not run again.".into());
     Ok(section)
 }
 

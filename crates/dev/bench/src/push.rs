@@ -8,8 +8,8 @@ use localbalancer::TargetState;
 
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy, since},
     report::{Figure, Section},
-    fixture::{Service, Fixture, policy, since},
     stats::{Samples, ms},
 };
 

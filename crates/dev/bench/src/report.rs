@@ -283,9 +283,9 @@ mod tests {
         let page = format!("{BEGIN}\n{END}\n");
         for (part, stays) in [(Part::Overhead, false), (Part::Leader, false), (Part::Handoff, true)] {
             let mut report = report(part, "one figure");
-            report.sections[0].tables.push(Table::new("The times", ["what", "p50"]));
+            report.sections[0].tables.push(Table::new("Times", ["measurement", "p50"]));
             report.sections[0].notes.push("A note.".into());
-            let has = |text: &str| (text.contains("The times"), text.contains("A note."));
+            let has = |text: &str| (text.contains("Times"), text.contains("A note."));
             let written = report.written(&page).unwrap();
             assert!(written.contains("one figure"), "{written}");
             assert_eq!(has(&written), (stays, stays), "{written}");

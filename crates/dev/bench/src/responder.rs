@@ -12,9 +12,9 @@ use tokio::{
 
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     idle::{self, Usage},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy},
 };
 
 const CHECK_PORT: u16 = 8079;
@@ -26,8 +26,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         "probe = {{ kind = 'http', path = '/healthz' }}
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '{INTERVAL:?}', fall = 5, rise = 2 }}\n"
     );
-    let fixture =
-        Fixture::formed(&run.dir, FleetOptions { hosts: 1, unprobed: true, service, ..FleetOptions::default() }).await?;
+    let fixture = Fixture::formed(
+        &run.dir,
+        FleetOptions { hosts: 1, unprobed: true, service, ..FleetOptions::default() },
+    )
+    .await?;
     let _checks =
         JoinSet::from_iter([check(SocketAddr::new(fixture.fleet.agents[0].address.ip(), CHECK_PORT))]);
     for name in ["a", "b"] {
@@ -44,11 +47,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
     let ratio = responder.rss_mb / keeper.rss_mb;
     section.figures.push(
-        Figure::new("resident memory, responder by supervisor", format!("{ratio:.2}"), 1)
+        Figure::new("resident memory, responder / supervisor", format!("{ratio:.2}"), 1)
             .number(ratio, "ratio"),
     );
     let mut table =
-        Table::new("Both processes", ["process", "resident", "of that its own memory", "of a core"]);
+        Table::new("Both processes", ["process", "resident", "anonymous memory", "CPU (one core)"]);
     for (name, Usage { rss_mb, anonymous_mb, cpu }) in
         [("check responder", responder), ("supervisor", keeper)]
     {

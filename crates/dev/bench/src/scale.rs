@@ -6,9 +6,10 @@ use anyhow::{Context, Result};
 use demo::{fleet::FleetOptions, releases::Recipe};
 
 use crate::{
-    Run, idle,
-    report::{Figure, Section},
+    Run,
     fixture::{Fixture, policy},
+    idle,
+    report::{Figure, Section},
 };
 
 /// The hosts that form the cluster. The other hosts list only these in their inventory.
@@ -48,7 +49,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     // Hosts that have never served take no slot, so the second rollout is the one that counts.
     for name in ["a", "b"] {
         let recipe = Recipe { first: "exec sleep 100000".into(), migrates: false, ..Recipe::good(name) };
-        took = fixture.roll(0, &fixture.write(&recipe)?, &policy(slots, Duration::from_secs(1))).await?.took();
+        took =
+            fixture.roll(0, &fixture.write(&recipe)?, &policy(slots, Duration::from_secs(1))).await?.took();
         eprintln!("  release {name} took {} s", took.as_secs());
     }
     let leader = fixture.fleet.status().await?.leader.and_then(|leader| fixture.fleet.number(&leader));
@@ -62,13 +64,13 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let figure = |what: String, value: f64, unit| {
         Figure::new(what, format!("{value:.0} {unit}"), 1).number(value, unit)
     };
-    let memory = figure(format!("leader of {hosts} at rest, resident"), rss_mb, "MB");
+    let memory = figure(format!("leader of {hosts} at rest, resident memory"), rss_mb, "MB");
     let mut section = run.section();
     section.figures = vec![
         figure(format!("rollout over {hosts} hosts, {slots} at once"), took.as_secs_f64(), "s"),
-        figure(format!("leader of {hosts} at rest, of a core"), cpu, "%"),
+        figure(format!("leader of {hosts} at rest, CPU use"), cpu, "%"),
         if hosts >= 1000 { memory.target(format!("< {LEADER_MB} MB"), rss_mb < LEADER_MB) } else { memory },
-        figure(format!("voter of {hosts} at rest, resident, most"), max_mb, "MB"),
+        figure(format!("voter of {hosts} at rest, maximum resident memory"), max_mb, "MB"),
     ];
     section.notes.push(format!("Hosts report every {} s (`--sighting`).", run.sighting_s));
     Ok(section)

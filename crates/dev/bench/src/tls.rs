@@ -7,8 +7,8 @@ use demo::fleet::FleetOptions;
 
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     report::{Figure, Section},
-    fixture::{Service, Fixture, policy},
     stats::median,
 };
 
@@ -34,7 +34,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let ratio = median(ratios);
     let mut section = run.section();
-    let what = format!("rollout over {hosts} hosts, one at a time: with TLS by without");
+    let what = format!("rollout over {hosts} hosts, one at a time: time with / without TLS");
     let figure = Figure::new(what, format!("{ratio:.3}"), times).number(ratio, "ratio");
     section.figures.push(figure.target(format!("≤ {TARGET}"), ratio <= TARGET));
     Ok(section)

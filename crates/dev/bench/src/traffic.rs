@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use self::meter::{Count, Meter};
 use crate::{
     Run,
+    fixture::{Fixture, Service, policy},
     report::{Figure, Section, Table},
-    fixture::{Service, Fixture, policy},
 };
 
 /// Delay before sampling, so that work after a rollout has finished.
@@ -46,8 +46,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let mut section = run.section();
     let mut table = Table::new(
-        "Each size of fleet",
-        ["hosts", "a host and rollout", "messages", "a host and second at rest", "messages"],
+        "Traffic per fleet size",
+        ["hosts", "per host and rollout", "messages", "per host and second at rest", "messages"],
     );
     for measured in &all {
         let Measured { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measured;
@@ -63,11 +63,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     for pair in all.windows(2) {
         let [small, large] = pair else { continue };
         let ratios = [
-            ("bytes a host and rollout", large.rollout_bytes / small.rollout_bytes),
-            ("messages a host and rollout", large.rollout_messages / small.rollout_messages),
+            ("bytes per host and rollout", large.rollout_bytes / small.rollout_bytes),
+            ("messages per host and rollout", large.rollout_messages / small.rollout_messages),
         ];
         for (what, ratio) in ratios {
-            let what = format!("{what}, {} hosts by {} hosts", large.hosts, small.hosts);
+            let what = format!("{what}, {} hosts / {} hosts", large.hosts, small.hosts);
             let figure = Figure::new(what, format!("{ratio:.2}"), ROLLOUTS).number(ratio, "ratio");
             // Going from 3 to 5 voters doubles log replication, so only fleets with 5 voters are comparable.
             let comparable = small.hosts >= 5;
@@ -79,7 +79,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
     }
     if let Some(last) = all.last() {
-        let what = format!("bytes a host and rollout, {} hosts", last.hosts);
+        let what = format!("bytes per host and rollout, {} hosts", last.hosts);
         let figure = Figure::new(what, format!("{:.1} kB", last.rollout_bytes / 1e3), ROLLOUTS);
         section.figures.push(figure.number(last.rollout_bytes, "bytes"));
     }

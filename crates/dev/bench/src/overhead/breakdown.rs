@@ -218,7 +218,10 @@ mod tests {
         let rolled = CompletedRollout { pushed: at(100), ended: at(230), id: 1 };
         let breakdown = Breakdown::of(&rolled, &marks, &changes, 1, Duration::from_millis(10)).unwrap();
         assert_eq!(breakdown.service_time, [Duration::from_millis(50); 2]);
-        assert_eq!((breakdown.wall, breakdown.ideal), (Duration::from_millis(130), Duration::from_millis(100)));
+        assert_eq!(
+            (breakdown.wall, breakdown.ideal),
+            (Duration::from_millis(130), Duration::from_millis(100))
+        );
         let overhead: Duration = breakdown.gaps.iter().map(|(_, took)| *took).sum();
         assert_eq!(overhead, Duration::from_millis(30), "{:?}", breakdown.gaps);
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use demo::fleet::{SERVICE, SERVICE_PORT, FleetOptions};
+use demo::fleet::{FleetOptions, SERVICE, SERVICE_PORT};
 use localbalancer::TargetState;
 use tokio::{
     process::Command,
@@ -55,7 +55,8 @@ impl Peer {
     /// A fleet with a first release in service.
     pub(super) async fn serving(run: &Run, tool: Tool, hosts: usize) -> Result<Self> {
         let fixture = Fixture::unstarted(&run.dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
-        let mut peer = Self { tool, fixture, recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }) };
+        let mut peer =
+            Self { tool, fixture, recovery_timeout: Duration::from_secs(if run.quick { 1 } else { 10 }) };
         let first = peer.fixture.release("first", super::SERVICE)?;
         if tool == Tool::Deployinator {
             peer.fixture.form().await?;
@@ -108,7 +109,12 @@ impl Peer {
             Tool::Script => (Command::new("bash"), vec!["rollout.sh", release, "hosts"]),
             Tool::Ansible => (Command::new("ansible-playbook"), vec!["-i", "inventory", "rollout.yml"]),
         };
-        command.args(arguments).current_dir(dir).env("HOME", dir).env("LC_ALL", "C.UTF-8").env("no_proxy", "*");
+        command
+            .args(arguments)
+            .current_dir(dir)
+            .env("HOME", dir)
+            .env("LC_ALL", "C.UTF-8")
+            .env("no_proxy", "*");
         command.env("BALANCER", format!("{}/groups/{SERVICE}", self.fixture.balancer.admin_url()));
         command.env("RELEASE", release).env("CTL", dir.join("ctl"));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use demo::{
-    fleet::{Agent, Fleet, SERVICE, FleetOptions},
+    fleet::{Agent, Fleet, FleetOptions, SERVICE},
     programs::Programs,
     reaper,
 };

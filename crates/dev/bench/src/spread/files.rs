@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     Run,
-    report::{Figure, Section, Table},
     fixture::since,
+    report::{Figure, Section, Table},
     stats::median,
 };
 
@@ -48,7 +48,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let mut table = Table::new(
         &format!("Until {HOSTS} hosts have the release on disk"),
-        ["release", "way", "whole", "one file changed", "new disk space on a host"],
+        ["release", "method", "whole", "one file changed", "new disk space on a host"],
     );
     for &(files, rounds) in if run.quick { &[(30, 1)][..] } else { &[(5000, 3), (50_000, 1)] } {
         eprintln!("  {files} files");

@@ -78,7 +78,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let size = fs::metadata(&archives[0])?.len() / 1_000_000;
     let mut table = Table::new(
         &format!("An image of {size} MB, until {HOSTS} hosts have unpacked it"),
-        ["case", "way", "time", "sent"],
+        ["case", "method", "time", "sent"],
     );
     CASES.into_iter().zip(&costs).for_each(|(case, costs)| report(case, costs, &mut section, &mut table));
     let added = starts[1].p50().saturating_sub(starts[0].p50());

@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     Run, archive,
-    report::{Figure, Section, Table},
     fixture::since,
+    report::{Figure, Section, Table},
     stats::median,
 };
 
