@@ -62,7 +62,7 @@ pub struct JobRun {
 }
 
 impl JobRun {
-    /// The id for `deployinator runs`. Revisions alone repeat after the loss of the log.
+    /// The id that `runs list` shows. Revisions alone repeat after the loss of the log.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{}.{}-{:x}{:x}", self.host, self.job, self.granted_at.0 / 1000, self.fence.revision.0)
