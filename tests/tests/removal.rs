@@ -130,7 +130,7 @@ async fn delete_data_keeps_shared_and_linked_folders() -> Result<()> {
 async fn delete_data_keeps_the_folder_of_a_stopped_partner() -> Result<()> {
     let stage = fixture(1).await?;
     let data = stage.fleet.agents[0].state.join("data");
-    done(&stage, &[0], "stop mailer --reason test --wait").await?;
+    done(&stage, &[0], "stop mailer --reason test --wait --yes").await?;
     declare(&stage, 0, &[]).await?;
     let delete_blog = "remove blog --yes --delete-data";
     ends_with(&stage, &[], 0, delete_blog, (0, "uploads (used by mailer)")).await?;

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, process::Stdio};
 
 use anyhow::{Context, Result};
+use localbalancer::Faults;
 use tests::{Disk, PATIENCE, Stage, done, ends_with, says, with_own_mounts, within};
 use tokio::{
     io::{AsyncReadExt as _, copy},
@@ -106,4 +107,29 @@ async fn full_disks_refuse_or_delay_a_push_and_a_lost_only_copy_is_uploaded_agai
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn upload_waiting_for_the_balancer_survives_a_restart() -> Result<()> {
+    let mut stage = fleet(1).await?;
+    let set_faults = |stage: &Stage, faults| stage.balancer.as_ref().unwrap().set_faults(faults);
+    set_faults(&stage, Faults { refuse_calls: u32::MAX, ..Faults::default() });
+    done(&stage, &[0], &format!("push {}", release(&stage, "release-1", 0)?)).await?;
+    says(&stage, "status web", "the balancer cannot be used").await?;
+
+    stage.fleet.stop(0).await?;
+    // Another error shows that the new agent has checked the balancer itself.
+    set_faults(&stage, Faults { throttle_calls: u32::MAX, ..Faults::default() });
+    stage.fleet.start(0)?;
+    within("the release still waits", async || {
+        let events = done(&stage, &[0], "events --service web").await.ok()?;
+        (events.matches("the balancer cannot be used").count() >= 2).then_some(())
+    })
+    .await?;
+    assert_eq!(stage.migrations_of("release-1"), 0);
+
+    set_faults(&stage, Faults::default());
+    let pushed = last_pushed(&stage, 0).await?;
+    stage.all_on(&pushed.id).await.map(drop)
 }

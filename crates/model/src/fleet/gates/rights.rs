@@ -144,7 +144,8 @@ impl ServiceContext<'_> {
                     let mut partners = service.database.partners.iter().filter_map(|name| view.named(name));
                     if policy.downtime
                         && !service.policy.downtime
-                        && let Some((name, _)) = partners.find(|(_, it)| !it.policy.alarms.is_empty())
+                        && let Some((name, _)) =
+                            partners.find(|(_, it)| !it.policy.alarms.is_empty() && !it.is_removed)
                     {
                         rights.check_operator(&format!(
                             "turn on downtime, because it also applies to {name}, which has alarms"
