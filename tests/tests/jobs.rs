@@ -288,3 +288,20 @@ async fn recovered_cluster_restores_the_lock() -> Result<()> {
     assert_eq!(starts(&stage).len(), 1);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn running_job_blocks_removal_but_not_a_preview() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?).await?;
+    let push = format!("push {} --wait", release(&stage, "one", RARELY, WAIT)?);
+    ends_with(&stage, &[], 0, &push, (0, "job report of web: added")).await?;
+    let run = detach(&stage, "h1").await?;
+    ends_with(&stage, &[], 0, "remove web --yes", (5, "while its job report runs")).await?;
+
+    let daily = release(&stage, "two", "schedule = '17 3 * * *'", "")?;
+    let preview = done(&stage, &[0], &format!("push {daily} --downtime --dry-run")).await?;
+    assert!(preview.contains("job report of web: changed"), "{preview}");
+    assert_eq!(preview.matches("03:17:00").count(), 3, "{preview}");
+    finish(&stage)?;
+    expect_result(&stage, &run, "succeeded").await
+}

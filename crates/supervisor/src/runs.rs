@@ -190,6 +190,12 @@ impl Run {
         Ok(Status { about, exit, stopped, timed_out, has_rebooted, duration })
     }
 
+    /// Whether the keeper has started the command.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.load().is_ok_and(|record| record.process.is_some())
+    }
+
     /// Asks the command to stop, without waiting. Kills the command immediately if its keeper has died.
     pub fn stop(&self) -> io::Result<()> {
         let record = self.load()?;

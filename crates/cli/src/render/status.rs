@@ -255,8 +255,9 @@ fn job_lines(service: &ServiceStatus, job: &JobStatus, paint: Paint) -> Vec<Stri
         None => "no result yet".to_owned(),
     };
     let hint = job.last.as_ref().and_then(|last| last.output_hint(service));
-    let facts = [last].into_iter().chain(hint).chain(job.notes()).map(|fact| format!("  {fact}"));
-    [format!("job {}: {}", job.job, job.timing())].into_iter().chain(facts).collect()
+    let facts = [job.timing(), last].into_iter().chain(hint).chain(job.notes());
+    // Each line names its job, because `status --follow` prints only the lines that change.
+    facts.map(|fact| format!("job {}: {fact}", job.job)).collect()
 }
 
 pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mut String) {

@@ -17,8 +17,12 @@ use super::{
     server::{Prometheus, promtool},
 };
 
+const MANIFEST: &str = "version = 1\n[schema]\ngeneration = 2\ntolerates = 1\n\
+    [service.web]\nenvironment = { MODE = 'test' }\n[job.mail]\ncommand = ['true']\nschedule = '0 0 29 2 *'\n";
+
 /// True of [`busy_fleet`].
-const FACTS: [&str; 18] = [
+const FACTS: [&str; 19] = [
+    "time() - deployinator_job_last_success_timestamp_seconds{job_name='mail'} < 600",
     "deployinator_frozen == 1 and deployinator_frozen_seconds > 0 < 600",
     "deployinator_gate_state{service='web', gate='review', state='closed'}",
     "deployinator_needs_person_at_gate{service='@system'} == 0",
@@ -60,13 +64,14 @@ async fn busy_fleet() -> Result<(Stage, Vec<SocketAddr>)> {
 
     let release = |recipe: &Recipe| {
         let root = stage.release(recipe)?;
-        fs::write(format!("{root}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
+        fs::write(format!("{root}/deployinator.toml"), MANIFEST)?;
         fs::write(format!("{root}/bin/contract"), "#!/bin/sh\n")?;
         fs::set_permissions(format!("{root}/bin/contract"), fs::Permissions::from_mode(0o755))?;
         anyhow::Ok(root)
     };
     let first = stage.push(&release(&Recipe::good("release-1"))?, policy()).await?;
     assert_eq!(stage.watch(&first).ended().await?.exit_code, 0);
+    done(&stage, &[0], "run --job mail").await?;
     let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
     stage
         .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")

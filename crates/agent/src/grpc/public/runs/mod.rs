@@ -110,6 +110,8 @@ pub(super) async fn list(
 ) -> Result<v1::ListRunsResponse, Status> {
     let service = parse_service(&incoming.message.service)?;
     let runs = runs_of(dispatcher, &service)?.into_iter();
+    // `run --job --detach` takes a listed run as started.
+    let runs = runs.filter(|(run, status)| status.about.job.is_none() || run.has_started());
     Ok(v1::ListRunsResponse {
         runs: runs.map(|(run, status)| session::describe(&run, &service, status)).collect(),
     })

@@ -168,7 +168,8 @@ pub(super) fn describe(run: &Run, service: &ServiceName, status: RunStatus) -> v
             Some(Exit::Signal(signal)) => Some(128 + signal.unsigned_abs()),
             Some(Exit::Unknown) | None => None,
         },
-        stopped: status.stopped,
+        // Clients that do not know `timed_out` must not take exit code 0 for success.
+        stopped: status.stopped || status.timed_out,
         job: job.map(|grant| grant.job.to_string()).unwrap_or_default(),
         timed_out: status.timed_out,
     }
