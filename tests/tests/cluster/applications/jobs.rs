@@ -288,3 +288,20 @@ async fn recovered_cluster_restores_the_lock() -> Result<()> {
     assert_eq!(starts(&fixture).len(), 1);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn running_job_blocks_removal_but_not_a_preview() -> Result<()> {
+    let fixture = start(TestFleet::headless(1, "")?).await?;
+    let push = format!("push {} --wait", release(&fixture, "one", RARELY, WAIT)?);
+    expect_exit(&fixture, &[], 0, &push, (0, "job report of web: added")).await?;
+    let run = detach(&fixture, "h1").await?;
+    expect_exit(&fixture, &[], 0, "remove web --yes", (5, "while its job report runs")).await?;
+
+    let daily = release(&fixture, "two", "schedule = '17 3 * * *'", "")?;
+    let preview = run_ok(&fixture, &[0], &format!("push {daily} --downtime --dry-run")).await?;
+    assert!(preview.contains("job report of web: changed"), "{preview}");
+    assert_eq!(preview.matches("03:17:00").count(), 3, "{preview}");
+    finish(&fixture)?;
+    expect_result(&fixture, &run, "succeeded").await
+}

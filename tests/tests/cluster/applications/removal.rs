@@ -130,7 +130,7 @@ async fn delete_data_keeps_shared_and_linked_folders() -> Result<()> {
 async fn delete_data_keeps_the_folder_of_a_stopped_partner() -> Result<()> {
     let fixture = set_up(1).await?;
     let data = fixture.fleet.agents[0].state.join("data");
-    run_ok(&fixture, &[0], "stop mailer --reason test --wait").await?;
+    run_ok(&fixture, &[0], "stop mailer --reason test --wait --yes").await?;
     declare(&fixture, 0, &[]).await?;
     let delete_blog = "remove blog --yes --delete-data";
     expect_exit(&fixture, &[], 0, delete_blog, (0, "uploads (used by mailer)")).await?;

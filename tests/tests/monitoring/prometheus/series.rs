@@ -17,8 +17,12 @@ use super::{
     server::{Prometheus, promtool},
 };
 
+const MANIFEST: &str = "version = 1\n[schema]\ngeneration = 2\ntolerates = 1\n\
+    [service.web]\nenvironment = { MODE = 'test' }\n[job.mail]\ncommand = ['true']\nschedule = '0 0 29 2 *'\n";
+
 /// Queries that must each return a series for [`busy_fleet`].
-const FACTS: [&str; 18] = [
+const FACTS: [&str; 19] = [
+    "time() - deployinator_job_last_success_timestamp_seconds{job_name='mail'} < 600",
     "deployinator_frozen == 1 and deployinator_frozen_seconds > 0 < 600",
     "deployinator_gate_state{service='web', gate='review', state='closed'}",
     "deployinator_needs_person_at_gate{service='@system'} == 0",
@@ -62,13 +66,14 @@ async fn busy_fleet() -> Result<(TestFleet, Vec<SocketAddr>)> {
 
     let release = |recipe: &Recipe| {
         let root = fixture.release(recipe)?;
-        fs::write(format!("{root}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
+        fs::write(format!("{root}/deployinator.toml"), MANIFEST)?;
         fs::write(format!("{root}/bin/contract"), "#!/bin/sh\n")?;
         fs::set_permissions(format!("{root}/bin/contract"), fs::Permissions::from_mode(0o755))?;
         anyhow::Ok(root)
     };
     let first = fixture.push(&release(&Recipe::good("release-1"))?, policy()).await?;
     assert_eq!(fixture.watch(&first).ended().await?.exit_code, 0);
+    run_ok(&fixture, &[0], "run --job mail").await?;
     let unhealthy = release(&Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") })?;
     fixture
         .set_policy("deadlines.healthy = '10m'\n[[gate]]\nname = 'review'\nat = 'done'\napprovals = 1")

@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, process::Stdio};
 
 use anyhow::{Context, Result};
+use localbalancer::Faults;
 use tests::{Disk, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, with_own_mounts, poll_until};
 use tokio::{
     io::{AsyncReadExt as _, copy},
@@ -107,4 +108,29 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn upload_waiting_for_the_balancer_survives_a_restart() -> Result<()> {
+    let mut fixture = fleet(1).await?;
+    let set_faults = |fixture: &TestFleet, faults| fixture.balancer.as_ref().unwrap().set_faults(faults);
+    set_faults(&fixture, Faults { refuse_calls: u32::MAX, ..Faults::default() });
+    run_ok(&fixture, &[0], &format!("push {}", release(&fixture, "release-1", 0)?)).await?;
+    wait_for_output(&fixture, "status web", "the balancer cannot be used").await?;
+
+    fixture.fleet.stop(0).await?;
+    // Another error shows that the new agent has checked the balancer itself.
+    set_faults(&fixture, Faults { throttle_calls: u32::MAX, ..Faults::default() });
+    fixture.fleet.start(0)?;
+    poll_until("the release still waits", async || {
+        let events = run_ok(&fixture, &[0], "events --service web").await.ok()?;
+        (events.matches("the balancer cannot be used").count() >= 2).then_some(())
+    })
+    .await?;
+    assert_eq!(fixture.migrations_of("release-1"), 0);
+
+    set_faults(&fixture, Faults::default());
+    let pushed = last_pushed(&fixture, 0).await?;
+    fixture.all_on(&pushed.id).await.map(drop)
 }
