@@ -1,4 +1,5 @@
-//! Measures the processor time of one plan and one log entry in a large fleet: `cargo run --profile sim -p sim --example machine_cost`.
+//! Measures the CPU time of one plan and one log entry in a large fleet:
+//! `cargo run --profile sim -p sim --example machine_cost`.
 
 use std::{fs, sync::Arc, time::Duration};
 
@@ -20,11 +21,12 @@ const STEPS: [(PhaseKind, PhaseKind); 6] = [
     (PhaseKind::Probing, PhaseKind::Joining),
     (PhaseKind::Joining, PhaseKind::Soaking),
 ];
-/// How much time on a processor each thing is given, and how often it is done at least.
-const REPEATED: (Duration, u32) = (Duration::from_millis(300), 8);
+/// Each measurement takes at least this much CPU time.
+const MIN_CPU_TIME: Duration = Duration::from_millis(300);
+const MIN_RUNS: u32 = 8;
 
-/// A fleet in which every host declares every service, and the leader's picture of it.
-struct Stand {
+/// A fleet in which every host declares every service, and the leader's sightings.
+struct Fixture {
     fleet: Arc<Fleet>,
     sightings: Sightings,
     services: Vec<ServiceName>,
@@ -32,29 +34,29 @@ struct Stand {
     entries: u64,
 }
 
-impl Stand {
+impl Fixture {
     /// All hosts in service with the first release of every service.
     fn steady(hosts: u32, services: u32) -> Self {
         let services: Vec<ServiceName> =
             (0..services).map(|n| format!("svc-{n:02}").parse().unwrap()).collect();
         let now = Timestamp(1_000_000);
         let sightings = Sightings::new(Duration::from_secs(10), now);
-        let mut stand = Self { fleet: Arc::default(), sightings, services, now, entries: 0 };
+        let mut fixture = Self { fleet: Arc::default(), sightings, services, now, entries: 0 };
         for number in 0..hosts {
-            stand.enrols(&format!("i-0123456789abcd{number:04}").parse().unwrap());
+            fixture.enrol(&format!("i-0123456789abcd{number:04}").parse().unwrap());
         }
-        for service in stand.services.clone() {
-            stand.pushes(&service, "r1");
-            while stand.grants_reach_soak(&service) {
-                stand.changes_end(&service);
+        for service in fixture.services.clone() {
+            fixture.push(&service, "r1");
+            while fixture.advance_to_soak(&service) {
+                fixture.finish_changes(&service);
             }
-            let last = stand.fleet.services[&service].rollouts.values().next_back().unwrap();
+            let last = fixture.fleet.services[&service].rollouts.values().next_back().unwrap();
             assert!(matches!(last.phase, RolloutPhase::Ended { .. }), "{:?}", last.phase);
         }
-        stand
+        fixture
     }
 
-    fn enrols(&mut self, host: &HostId) {
+    fn enrol(&mut self, host: &HostId) {
         let declaration = Declaration {
             port: 80,
             probe: None,
@@ -101,8 +103,8 @@ impl Stand {
         acts
     }
 
-    /// Pushes, and stages everywhere; grants are given out.
-    fn pushes(&mut self, service: &ServiceName, name: &str) {
+    /// Pushes a release and stages it on every host.
+    fn push(&mut self, service: &ServiceName, name: &str) {
         let slots = u32::try_from(self.fleet.hosts.len() / 10).unwrap().max(1);
         let policy = Policy {
             max_unavailable: slots.try_into().unwrap(),
@@ -134,8 +136,8 @@ impl Stand {
         busy.filter_map(|(host, here)| Some((host.clone(), here.change.as_ref()?.fence))).collect()
     }
 
-    /// Plans until nothing more is granted, and lets whoever has a grant come to its soak. Whether there was anybody.
-    fn grants_reach_soak(&mut self, service: &ServiceName) -> bool {
+    /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether there was any.
+    fn advance_to_soak(&mut self, service: &ServiceName) -> bool {
         while self.plan() > 0 {}
         let busy = self.busy(service);
         for (from, to) in STEPS {
@@ -146,23 +148,23 @@ impl Stand {
         !busy.is_empty()
     }
 
-    fn changes_end(&mut self, service: &ServiceName) {
+    fn finish_changes(&mut self, service: &ServiceName) {
         for (host, fence) in self.busy(service) {
             self.report(&host, service, Report::Changed { fence });
         }
     }
 
-    /// In the middle of a second rollout of these services: the canary is through, and a tenth of the hosts are soaking.
-    fn rolls(&mut self, services: &[ServiceName]) {
+    /// Starts a second rollout, and stops when the canary is done and a tenth of the hosts are soaking.
+    fn start_rollouts(&mut self, services: &[ServiceName]) {
         for service in services {
-            self.pushes(service, "r2");
-            self.grants_reach_soak(service);
-            self.changes_end(service);
-            self.grants_reach_soak(service);
+            self.push(service, "r2");
+            self.advance_to_soak(service);
+            self.finish_changes(service);
+            self.advance_to_soak(service);
         }
     }
 
-    /// The time of a plan, with what the leader does before and after it.
+    /// The time of a plan, including the leader's work before and after it.
     fn plan_time(&mut self) -> Duration {
         mean(|| {
             self.sightings.observe(&self.fleet, self.now);
@@ -171,7 +173,7 @@ impl Stand {
         })
     }
 
-    /// The time of an entry while somebody looks at the state before it, which makes a copy necessary.
+    /// The time to apply an entry while a reader holds the previous state, which forces a copy.
     fn apply_time(&mut self) -> Duration {
         let hosts: Vec<HostId> = self.fleet.hosts.keys().cloned().collect();
         let service = self.services[0].clone();
@@ -190,25 +192,25 @@ impl Stand {
     }
 }
 
-/// What it takes of a processor on average, whoever else wants it.
+/// The mean CPU time of a call, independent of other load.
 fn mean(mut once: impl FnMut()) -> Duration {
     once();
-    let began = on_processor();
+    let began = cpu_time();
     let mut runs = 0;
-    let mut more = REPEATED.1;
+    let mut more = MIN_RUNS;
     loop {
         (0..more).for_each(|_| once());
         runs += more;
-        let spent = on_processor().saturating_sub(began);
-        if REPEATED.0 <= spent {
+        let spent = cpu_time().saturating_sub(began);
+        if spent >= MIN_CPU_TIME {
             return spent / runs;
         }
         more = runs;
     }
 }
 
-/// What this thread has had of a processor, as the kernel counts it.
-fn on_processor() -> Duration {
+/// This thread's CPU time.
+fn cpu_time() -> Duration {
     let counts = fs::read_to_string("/proc/thread-self/schedstat").unwrap();
     Duration::from_nanos(counts.split(' ').next().unwrap().parse().unwrap())
 }
@@ -221,15 +223,15 @@ fn main() {
     println!("| hosts | services | plan, at rest | plan, one rolls | plan, all roll | one entry | state |");
     println!("|---|---|---|---|---|---|---|");
     for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {
-        let mut stand = Stand::steady(hosts, services);
-        let rest = stand.plan_time();
-        let entry = stand.apply_time();
-        let state = serde_json::to_vec(&*stand.fleet).unwrap().len();
-        let all = stand.services.clone();
-        stand.rolls(&all[..1]);
-        let one = stand.plan_time();
-        stand.rolls(&all[1..]);
-        let [rest, one, every, entry] = [rest, one, stand.plan_time(), entry].map(ms);
+        let mut fixture = Fixture::steady(hosts, services);
+        let rest = fixture.plan_time();
+        let entry = fixture.apply_time();
+        let state = serde_json::to_vec(&*fixture.fleet).unwrap().len();
+        let all = fixture.services.clone();
+        fixture.start_rollouts(&all[..1]);
+        let one = fixture.plan_time();
+        fixture.start_rollouts(&all[1..]);
+        let [rest, one, every, entry] = [rest, one, fixture.plan_time(), entry].map(ms);
         let state = state as f64 / 1e6;
         println!("| {hosts} | {services} | {rest} ms | {one} ms | {every} ms | {entry} ms | {state:.2} MB |");
     }

@@ -1,6 +1,6 @@
-//! How often each phase, hold, command, refusal and fault was met: a simulator that never comes somewhere proves nothing there.
+//! Counts each phase, hold, command, refusal and fault. The simulator proves nothing about cases that never occur.
 //!
-//! Promise: a name that was never met is named, but for those of which `unmet` says why they need not be.
+//! Every case that was never hit is reported, unless `unmet` exempts it.
 
 mod exceptions;
 mod names;
@@ -14,17 +14,17 @@ use model::{
 };
 
 pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
-pub(crate) use self::names::{ALL, ELECTED, Group, effect_word, hold_word, phase_word};
+pub(crate) use self::names::{ALL, ELECTED, Group, effect_label, hold_label, phase_label};
 use self::names::{
-    command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word, step_word,
+    command_label, halt_label, outcome_label, refusal_label, report_label, request_label, rollout_label, step_label,
 };
 use self::unmet::UNMET;
 
-/// From so many seeds on, what was never met is a failure.
-pub(crate) const ENOUGH: u64 = 2000;
+/// With at least this many seeds, a coverage gap is a failure.
+pub(crate) const MIN_SEEDS: u64 = 2000;
 
-/// Makes a function that says the word for each variant, and the list of all its words: the compiler sees that no variant is missing.
-macro_rules! words {
+/// Defines a function that labels each variant, and a list of all labels. The compiler checks that none is missing.
+macro_rules! labels {
     ($(#[$doc:meta])* $vis:vis fn $word:ident($type:ty), $all:ident: $($pattern:pat $(if $guard:expr)? => $name:literal,)+) => {
         $(#[$doc])*
         $vis fn $word(of: &$type) -> &'static str {
@@ -33,13 +33,13 @@ macro_rules! words {
             }
         }
 
-        /// Every word of it.
+        /// All labels.
         $vis const $all: &[&str] = &[$($name),+];
     };
 }
-pub(crate) use words;
+pub(crate) use labels;
 
-/// The names that a simulator can meet, by group.
+/// The cases that a mode can hit, by group.
 pub(crate) type Names = &'static [(Group, &'static [&'static str])];
 
 /// Counters by group and name.
@@ -49,17 +49,16 @@ pub(crate) struct Coverage {
 }
 
 impl Coverage {
-    /// One more.
-    pub(crate) fn met(&mut self, group: Group, name: &'static str) {
+    pub(crate) fn hit(&mut self, group: Group, name: &'static str) {
         *self.counts.entry((group, name)).or_default() += 1;
     }
 
-    /// An entry of the log, and what it changed.
+    /// Counts a log entry and its effects.
     pub(crate) fn entry(&mut self, before: &Fleet, after: &Fleet, act: &Act, reply: &Reply) {
-        self.met(Group::Command, command_word(act));
+        self.hit(Group::Command, command_label(act));
         match act {
-            Act::Report { report, .. } => self.met(Group::Report, report_word(report)),
-            Act::Ask { request, .. } => self.met(Group::Request, request_word(request)),
+            Act::Report { report, .. } => self.hit(Group::Report, report_label(report)),
+            Act::Ask { request, .. } => self.hit(Group::Request, request_label(request)),
             _ => {}
         }
         if let Reply::Refused(refusal) = reply {
@@ -68,7 +67,7 @@ impl Coverage {
         if let (Act::Plan { steps, .. }, Reply::Planned(results)) = (act, reply) {
             for (step, result) in steps.iter().zip(results) {
                 match result {
-                    Ok(()) => self.met(Group::Step, step_word(step)),
+                    Ok(()) => self.hit(Group::Step, step_label(step)),
                     Err(refusal) => self.refused(refusal),
                 }
             }
@@ -87,26 +86,26 @@ impl Coverage {
     }
 
     fn refused(&mut self, refusal: &Refusal) {
-        self.met(Group::Refusal, refusal_word(refusal));
+        self.hit(Group::Refusal, refusal_label(refusal));
     }
 
     fn phase(&mut self, phase: &RolloutPhase) {
-        self.met(Group::Rollout, rollout_word(phase));
+        self.hit(Group::Rollout, rollout_label(phase));
         match phase {
-            RolloutPhase::Halted { why, .. } => self.met(Group::Halt, halt_word(why)),
-            RolloutPhase::Ended { outcome } => self.met(Group::Outcome, outcome_word(outcome)),
+            RolloutPhase::Halted { why, .. } => self.hit(Group::Halt, halt_label(why)),
+            RolloutPhase::Ended { outcome } => self.hit(Group::Outcome, outcome_label(outcome)),
             _ => {}
         }
     }
 
-    /// Adds what another run met.
+    /// Adds the counts of another run.
     pub(crate) fn add(&mut self, other: &Self) {
         for (key, count) in &other.counts {
             *self.counts.entry(*key).or_default() += count;
         }
     }
 
-    /// How often each name was met that there is, by group.
+    /// One line with the count of each case, by group.
     pub(crate) fn lines(&self, all: Names) -> Vec<String> {
         let line =
             |(group, name): (Group, &str), count: u64| format!("{:<12} {name:<34} {count}", group.word());
@@ -118,7 +117,7 @@ impl Coverage {
         self.counts.iter().find(|(key, _)| **key == (group, name)).map_or(0, |(_, count)| *count)
     }
 
-    /// What is wrong with it: names that were never met, and names that nobody lists.
+    /// Reports the cases that were never hit, and those that were hit but are not listed.
     pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
         let known: Vec<(Group, &str)> =
             all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
@@ -129,8 +128,8 @@ impl Coverage {
         let unmet = known.iter().filter(|key| self.count(**key) == 0 && !excused(**key));
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
         unmet
-            .map(|(group, name)| format!("never met: {} {name:?}", group.word()))
-            .chain(unlisted.map(|(group, name)| format!("met, and in no list: {} {name:?}", group.word())))
+            .map(|(group, name)| format!("never hit: {} {name:?}", group.word()))
+            .chain(unlisted.map(|(group, name)| format!("hit but not listed: {} {name:?}", group.word())))
             .collect()
     }
 }
@@ -144,24 +143,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_never_met_is_named_and_so_is_what_nobody_lists() {
+    fn gaps_report_missed_and_unlisted_cases() {
         let mut coverage = Coverage::default();
         for (group, names) in ALL {
-            names.iter().for_each(|name| coverage.met(*group, name));
+            names.iter().for_each(|name| coverage.hit(*group, name));
         }
         for (group, name, reason) in UNMET {
             assert!(
                 coverage.counts.remove(&(*group, name)).is_some(),
-                "an exception for what is not: {name}"
+                "exemption for an unknown case: {name}"
             );
             assert!(!reason.is_empty());
         }
         assert_eq!(coverage.gaps(ALL), Vec::<String>::new());
         coverage.counts.remove(&(Group::Phase, "stuck"));
-        coverage.met(Group::Hold, "no such hold");
+        coverage.hit(Group::Hold, "no such hold");
         assert_eq!(
             coverage.gaps(ALL),
-            [r#"never met: phase "stuck""#, r#"met, and in no list: hold "no such hold""#]
+            [r#"never hit: phase "stuck""#, r#"hit but not listed: hold "no such hold""#]
         );
     }
 }

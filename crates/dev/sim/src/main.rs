@@ -1,15 +1,17 @@
-//! Whole fleets under one seed, in virtual time: the shipped fleet machine, planner and host machines, and around them a log, a balancer, a
-//! store, keepers, clocks and people that go wrong in every way that we know of.
+//! A deterministic simulator. It runs the shipped fleet machine, planner and host machines in virtual time, and
+//! injects faults into a simulated log, balancer, store, keepers, clocks and operators.
 //!
-//! Promise: one seed is one history, to the last event; each promise is a file in `invariants`, checked whenever anything happens that it
-//! speaks of; when the faults end, everything settles. Absent on purpose: copies of what is decided. What decides is `model`, as it ships;
-//! what carries it out in an agent (`agent`) is async and not in here, the cluster tests are about that.
+//! A seed reproduces its run exactly. `invariants` checks each promise at every relevant event, and the fleet must
+//! settle once the faults end. All decisions come from `model`. The async code in `agent` that executes them is
+//! covered by the cluster tests instead.
 //!
-//! `scenario` draws what happens, `world` lets it happen, `shrink` makes the list of faults of a failure small. `forming` draws nothing: it looks
-//! at every order of what can happen to a few hosts that form a cluster. `system` has a world of its own, for system releases.
-//! `gates` adds gates and alarms to either world. `logs` records and replays the logs of released fleet levels.
+//! - `scenario` generates a run, `world` executes it, and `shrink` minimises a failure.
+//! - `forming` explores every order of events while a few hosts form a cluster.
+//! - `system` is a separate world for system releases.
+//! - `gates` adds gates and alarms to either world.
+//! - `logs` records and replays the logs of released fleet levels.
 
-mod chance;
+mod random;
 mod clock;
 mod coverage;
 mod forming;
@@ -34,36 +36,35 @@ use std::{
 
 use clap::Parser;
 
-use self::world::{Broken, Ended};
-pub(crate) use self::{chance::Chance, coverage::Coverage, scenario::Scenario};
+use self::world::{Violation, RunResult};
+pub(crate) use self::{random::Rng, coverage::Coverage, scenario::Scenario};
 
-/// True time, in milliseconds since the beginning. No machine sees it: each reads its own clock.
+/// True time, in milliseconds since the start. The machines only see their own clocks.
 pub(crate) type At = u64;
-/// A host's place in the list of all hosts that ever were.
+/// An index into the list of all hosts, including departed ones.
 pub(crate) type HostNo = usize;
-/// A service's place in the list of services.
+/// An index into the list of services.
 pub(crate) type ServiceNo = usize;
 
-/// How often a run says how far it is.
-const PROGRESS: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Plays drawn scenarios, one for each seed, on all cores, and stops at the first that breaks a promise.
+/// Plays a random scenario for each seed, on all cores, and stops at the first that breaks a promise.
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask sim")]
 struct Arguments {
-    /// How many seeds.
+    /// The number of seeds.
     #[arg(long, value_name = "N", default_value_t = 2000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, value_name = "S", default_value_t = 1)]
     from: u64,
-    /// Plays one seed, step by step in words.
+    /// Plays one seed, and prints each step.
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "from"])]
     replay: Option<u64>,
-    /// With --replay: only the items with these numbers happen.
+    /// With --replay: keeps only the items with these numbers.
     #[arg(long, value_name = "NUMBER", value_delimiter = ',', requires = "replay")]
     items: Option<Vec<usize>>,
-    /// How many cores; all of them when absent.
+    /// The number of threads. Defaults to all cores.
     #[arg(long, value_name = "J")]
     jobs: Option<usize>,
     /// Plays only the seeds whose services share a database: a third of them.
@@ -84,19 +85,21 @@ struct Arguments {
     /// Adds scheduled jobs, wrong wall clocks and recoveries.
     #[arg(long, conflicts_with_all = ["systems", "advice", "gates", "basic", "rate"])]
     cron: bool,
-    /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the others.
+    /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the
+    /// others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
     advice: bool,
-    /// When a promise is broken, says which one and by which seed, and looks no further.
+    /// Prints only the broken promise and its seed, without shrinking the scenario.
     #[arg(long)]
     brief: bool,
     /// Plays all seeds, and prints a line for each one that breaks a promise.
     #[arg(long)]
     keep_going: bool,
-    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates, --advice or --cron, what was never met is a failure.
+    /// Prints how often each case occurred. A missing case is a failure from 2000 seeds on, or from 500 with --gates,
+    /// --advice or --cron.
     #[arg(long)]
     coverage: bool,
-    /// Measures how many calm rollouts over so many hosts one core plays in a second.
+    /// Measures fault-free rollouts per second on one core, with this many hosts.
     #[arg(long, value_name = "HOSTS", conflicts_with = "replay")]
     rate: Option<usize>,
     #[command(flatten)]
@@ -130,7 +133,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     if let Some(seed) = arguments.replay {
-        return narrate(if arguments.systems {
+        return print_trace(if arguments.systems {
             system::run(seed, arguments.gates, true)
         } else {
             replay(&arguments.scenario(seed))
@@ -142,7 +145,7 @@ fn main() -> ExitCode {
     search(&arguments)
 }
 
-fn replay(scenario: &Scenario) -> Ended {
+fn replay(scenario: &Scenario) -> RunResult {
     for service in &scenario.services {
         println!("{service:#?}");
     }
@@ -150,17 +153,17 @@ fn replay(scenario: &Scenario) -> Ended {
     world::run(scenario, true)
 }
 
-fn narrate(ended: Ended) -> ExitCode {
-    for line in &ended.story {
+fn print_trace(result: RunResult) -> ExitCode {
+    for line in &result.trace {
         println!("{line}");
     }
-    match ended.broken {
-        Some(broken) => {
-            println!("{} is broken: {}", broken.promise, broken.text);
+    match result.violation {
+        Some(violation) => {
+            println!("{} is broken: {}", violation.promise, violation.text);
             ExitCode::FAILURE
         }
         None => {
-            println!("all promises were kept; {} rollouts in {} s", ended.rollouts, ended.lasted / 1000);
+            println!("all promises were kept; {} rollouts in {} s", result.rollouts, result.lasted / 1000);
             ExitCode::SUCCESS
         }
     }
@@ -168,68 +171,68 @@ fn narrate(ended: Ended) -> ExitCode {
 
 fn rate(hosts: usize) -> ExitCode {
     let began = Instant::now();
-    let busy = time_on_a_core();
+    let cpu_before = cpu_time();
     let mut rollouts = 0;
     let mut entries = 0;
     let mut events = 0;
     let mut seed = 0;
     while began.elapsed() < Duration::from_secs(5) {
         seed += 1;
-        let ended = world::run(&Scenario::calm(seed, hosts, 9), false);
-        if let Some(broken) = ended.broken {
-            println!("{} is broken: {}", broken.promise, broken.text);
+        let result = world::run(&Scenario::fault_free(seed, hosts, 9), false);
+        if let Some(violation) = result.violation {
+            println!("{} is broken: {}", violation.promise, violation.text);
             return ExitCode::FAILURE;
         }
-        rollouts += ended.rollouts;
-        entries += ended.entries;
-        events += ended.events;
+        rollouts += result.rollouts;
+        entries += result.entries;
+        events += result.events;
     }
     let wall = began.elapsed();
-    let spent = busy.zip(time_on_a_core()).map(|(before, after)| after.saturating_sub(before));
-    let a_second =
+    let spent = cpu_before.zip(cpu_time()).map(|(before, after)| after.saturating_sub(before));
+    let per_second =
         |time: Duration| f64::from(u32::try_from(rollouts).unwrap_or(u32::MAX)) / time.as_secs_f64();
-    let each = |count: u64| {
+    let per_rollout = |count: u64| {
         f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / f64::from(u32::try_from(rollouts).unwrap_or(1))
     };
     println!(
-        "{:.0} rollouts over {hosts} hosts for each second of one core ({:.0} by the clock on the wall); {:.0} log entries and {:.0} events each",
-        a_second(spent.unwrap_or(wall)),
-        a_second(wall),
-        each(entries),
-        each(events),
+        "{:.0} rollouts over {hosts} hosts per CPU second ({:.0} per wall-clock second); {:.0} log entries and {:.0} events each",
+        per_second(spent.unwrap_or(wall)),
+        per_second(wall),
+        per_rollout(entries),
+        per_rollout(events),
     );
     ExitCode::SUCCESS
 }
 
-/// How long this thread has had a core, where the system says so.
-fn time_on_a_core() -> Option<Duration> {
+/// This thread's CPU time, if the system reports it.
+fn cpu_time() -> Option<Duration> {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     stat.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
 }
 
-/// What all workers have found together.
+/// The combined results of all workers.
 #[derive(Default)]
-struct Found {
+struct Totals {
     played: u64,
     coverage: Coverage,
     rollouts: u64,
-    broken: Option<(u64, Broken)>,
+    violation: Option<(u64, Violation)>,
 }
 
 fn search(arguments: &Arguments) -> ExitCode {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
     let next = AtomicU64::new(arguments.from);
-    let found = Mutex::new(Found::default());
+    let totals = Mutex::new(Totals::default());
     let end = arguments.from.saturating_add(arguments.seeds);
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| work(&next, end, arguments, &found));
+            scope.spawn(|| work(&next, end, arguments, &totals));
         }
-        progress(&next, arguments.from, end, began, &found);
+        progress(&next, arguments.from, end, began, &totals);
     });
-    let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let totals = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     let names = if arguments.gates {
         gates::NAMES
     } else if arguments.advice {
@@ -242,69 +245,69 @@ fn search(arguments: &Arguments) -> ExitCode {
         coverage::ALL
     };
     if arguments.coverage {
-        found.coverage.lines(names).iter().for_each(|line| println!("{line}"));
+        totals.coverage.lines(names).iter().for_each(|line| println!("{line}"));
     }
-    match found.broken {
+    match totals.violation {
         None => {
-            let played = found.played;
+            let played = totals.played;
             println!(
                 "sim: {played} seeds, {} rollouts, no promise broken, {} s",
-                found.rollouts,
+                totals.rollouts,
                 began.elapsed().as_secs()
             );
-            let enough = if arguments.gates || arguments.advice || arguments.cron {
-                gates::ENOUGH
+            let min_seeds = if arguments.gates || arguments.advice || arguments.cron {
+                gates::MIN_SEEDS
             } else {
-                coverage::ENOUGH
+                coverage::MIN_SEEDS
             };
             if arguments.coverage {
-                covered(&found.coverage, names, enough <= played)
+                check_coverage(&totals.coverage, names, played >= min_seeds)
             } else {
                 ExitCode::SUCCESS
             }
         }
-        Some((seed, broken)) => {
-            report(seed, &broken, arguments);
+        Some((seed, violation)) => {
+            report(seed, &violation, arguments);
             ExitCode::FAILURE
         }
     }
 }
 
-/// With fewer seeds than enough it is only said what was not met.
-fn covered(coverage: &Coverage, names: coverage::Names, is_enough: bool) -> ExitCode {
+/// Prints the coverage gaps. They are a failure only if enough seeds were played.
+fn check_coverage(coverage: &Coverage, names: coverage::Names, is_enough: bool) -> ExitCode {
     let gaps = coverage.gaps(names);
     gaps.iter().for_each(|gap| println!("{gap}"));
     if gaps.is_empty() || !is_enough { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>) {
+fn work(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals>) {
     loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
-        if end <= seed {
+        if seed >= end {
             return;
         }
         if arguments.databases && Scenario::draw(seed).database.is_none() {
             continue;
         }
-        let ended = guarded(seed, arguments);
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-        found.coverage.add(&ended.coverage);
-        found.rollouts += ended.rollouts;
-        found.played += 1;
-        let Some(broken) = ended.broken else { continue };
+        let result = play_seed(seed, arguments);
+        let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+        totals.coverage.add(&result.coverage);
+        totals.rollouts += result.rollouts;
+        totals.played += 1;
+        let Some(violation) = result.violation else { continue };
         if arguments.keep_going {
-            println!("seed {seed}: {}: {}", broken.promise, broken.text.lines().next().unwrap_or_default());
+            println!("seed {seed}: {}: {}", violation.promise, violation.text.lines().next().unwrap_or_default());
         } else {
             next.store(end, Ordering::Relaxed);
         }
-        if found.broken.as_ref().is_none_or(|(first, _)| seed < *first) {
-            found.broken = Some((seed, broken));
+        if totals.violation.as_ref().is_none_or(|(first, _)| seed < *first) {
+            totals.violation = Some((seed, violation));
         }
     }
 }
 
-/// A machine that panics breaks a promise of its own.
-fn guarded(seed: u64, arguments: &Arguments) -> Ended {
+/// Plays one seed, and turns a panic into a violation.
+fn play_seed(seed: u64, arguments: &Arguments) -> RunResult {
     let play = || {
         if arguments.systems {
             system::run(seed, arguments.gates, false)
@@ -315,26 +318,26 @@ fn guarded(seed: u64, arguments: &Arguments) -> Ended {
     std::panic::catch_unwind(play).unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        Ended {
-            broken: Some(Broken { promise: "panic", text: text.unwrap_or_default(), at: 0 }),
+        RunResult {
+            violation: Some(Violation { promise: "panic", text: text.unwrap_or_default(), at: 0 }),
             coverage: Coverage::default(),
             rollouts: 0,
             entries: 0,
             events: 0,
             lasted: 0,
-            story: Vec::new(),
+            trace: Vec::new(),
             log: Vec::new(),
         }
     })
 }
 
-fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, found: &Mutex<Found>) {
-    let mut told = Instant::now();
+fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, totals: &Mutex<Totals>) {
+    let mut last_printed = Instant::now();
     while next.load(Ordering::Relaxed) < end {
         std::thread::sleep(Duration::from_millis(50));
-        if told.elapsed() >= PROGRESS {
-            told = Instant::now();
-            let rollouts = found.lock().unwrap_or_else(PoisonError::into_inner).rollouts;
+        if last_printed.elapsed() >= PROGRESS_INTERVAL {
+            last_printed = Instant::now();
+            let rollouts = totals.lock().unwrap_or_else(PoisonError::into_inner).rollouts;
             let at = next.load(Ordering::Relaxed).min(end) - from;
             eprintln!(
                 "sim: {at} of {} seeds, {rollouts} rollouts, {} s",
@@ -345,8 +348,8 @@ fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, found: &Mutex
     }
 }
 
-fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
-    println!("sim: seed {seed} breaks {} after {} s: {}", broken.promise, broken.at / 1000, broken.text);
+fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
+    println!("sim: seed {seed} breaks {} after {} s: {}", violation.promise, violation.at / 1000, violation.text);
     if arguments.brief {
         return;
     }
@@ -359,21 +362,21 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     ];
     let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
     if arguments.systems {
-        println!("again, step by step: cargo xtask sim --systems{flag} --replay {seed}");
+        println!("to replay: cargo xtask sim --systems{flag} --replay {seed}");
         return;
     }
-    if broken.promise == "panic" {
-        println!("again, step by step: cargo xtask sim{flag} --replay {seed}");
+    if violation.promise == "panic" {
+        println!("to replay: cargo xtask sim{flag} --replay {seed}");
         return;
     }
-    eprintln!("sim: looks for the items that it takes");
+    eprintln!("sim: shrinking the scenario");
     let scenario = arguments.scenario(seed);
-    let (items, _) = shrink::shrink(&scenario, broken.promise);
+    let (items, _) = shrink::shrink(&scenario, violation.promise);
     for item in &items {
         let (at, what) = &scenario.items[*item];
         println!("  {:>6}.{:03} s  ({item}) {what:?}", at / 1000, at % 1000);
     }
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     let only = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
-    println!("again, step by step: cargo xtask sim{flag} --replay {seed}{only}");
+    println!("to replay: cargo xtask sim{flag} --replay {seed}{only}");
 }

@@ -1,15 +1,15 @@
-//! Makes the list of what happens in a failure small: what remains is needed for it.
+//! Minimises the items of a failing scenario.
 
 use crate::{
     scenario::Scenario,
-    world::{Ended, run},
+    world::{RunResult, run},
 };
 
-/// The numbers of items without which the same promise is not broken, and what becomes of a run with only them.
-pub(crate) fn shrink(scenario: &Scenario, promise: &'static str) -> (Vec<usize>, Ended) {
+/// Returns the indexes of the items that are needed to break the promise, and the result of a run with only those.
+pub(crate) fn shrink(scenario: &Scenario, promise: &'static str) -> (Vec<usize>, RunResult) {
     let breaks = |items: &[usize]| {
-        let ended = run(&scenario.only(items), false);
-        ended.broken.as_ref().is_some_and(|broken| broken.promise == promise).then_some(ended)
+        let result = run(&scenario.only(items), false);
+        result.violation.as_ref().is_some_and(|violation| violation.promise == promise).then_some(result)
     };
     let mut items: Vec<usize> = (0..scenario.items.len()).collect();
     let mut last = run(scenario, false);
@@ -20,8 +20,10 @@ pub(crate) fn shrink(scenario: &Scenario, promise: &'static str) -> (Vec<usize>,
         while at < items.len() {
             let mut fewer = items.clone();
             fewer.drain(at..(at + size).min(items.len()));
-            if let Some(ended) = breaks(&fewer) {
-                (items, last, smaller) = (fewer, ended, true);
+            if let Some(result) = breaks(&fewer) {
+                items = fewer;
+                last = result;
+                smaller = true;
             } else {
                 at += size;
             }

@@ -8,24 +8,24 @@ use model::{
 use super::*;
 
 /// Plays one seed, given the arguments of `cargo xtask sim`.
-fn play(line: &str) -> Ended {
+fn play(line: &str) -> RunResult {
     let arguments = Arguments::parse_from(["sim"].into_iter().chain(line.split_whitespace()));
-    guarded(arguments.replay.expect("the arguments name a seed"), &arguments)
+    play_seed(arguments.replay.expect("the arguments name a seed"), &arguments)
 }
 
 #[track_caller]
-fn assert_passes(line: &str) -> Ended {
-    let ended = play(line);
-    if let Some(broken) = &ended.broken {
-        panic!("`cargo xtask sim {line}` breaks {}: {}", broken.promise, broken.text);
+fn assert_passes(line: &str) -> RunResult {
+    let result = play(line);
+    if let Some(violation) = &result.violation {
+        panic!("`cargo xtask sim {line}` breaks {}: {}", violation.promise, violation.text);
     }
-    ended
+    result
 }
 
 #[track_caller]
 fn assert_seeds_pass(mode: &str, seeds: u64) {
     let runs = (1..=seeds).map(|seed| assert_passes(&format!("{mode} --replay {seed}")));
-    assert!(runs.map(|ended| ended.rollouts).sum::<u64>() > 0, "no rollout has ended");
+    assert!(runs.map(|result| result.rollouts).sum::<u64>() > 0, "no rollout has ended");
 }
 
 #[test]
@@ -73,17 +73,17 @@ fn blocked_pushes_are_no_dead_end() {
 }
 
 #[test]
-fn the_operator_settles_a_migration_that_always_times_out() {
+fn operator_settles_migration_that_always_times_out() {
     assert_passes("--gates --replay 620011213");
 }
 
 #[test]
-fn a_queued_joint_push_does_not_extend_a_downtime_policy() {
+fn queued_joint_push_does_not_extend_downtime_policy() {
     assert_passes("--gates --replay 640012453");
 }
 
 #[test]
-fn the_start_is_passed_alone_after_an_empty_first_wave() {
+fn start_gate_passes_after_empty_first_wave() {
     assert_passes("--gates --replay 650000547");
 }
 
@@ -116,7 +116,7 @@ fn listed_seeds_still_fail() {
     let lines = include_str!("../failing-seeds.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (promise, arguments) = line.split_once(": ").expect("a promise and arguments");
-        let broken = play(arguments).broken.map(|broken| broken.promise);
-        assert_eq!(broken, Some(promise), "`{arguments}` is fixed or renumbered; update failing-seeds.txt");
+        let violation = play(arguments).violation.map(|violation| violation.promise);
+        assert_eq!(violation, Some(promise), "`{arguments}` is fixed or renumbered; update failing-seeds.txt");
     }
 }

@@ -1,6 +1,6 @@
 //! The exceptions to the invariants. Counting them shows when one starts to excuse more than it should.
 
-use super::{Coverage, Group, words};
+use super::{Coverage, Group, labels};
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Exception {
@@ -38,8 +38,8 @@ pub(crate) enum Exception {
     UnfitJobRelease,
 }
 
-words! {
-    pub(crate) fn exception_word(Exception), EXCEPTIONS:
+labels! {
+    pub(crate) fn exception_label(Exception), EXCEPTIONS:
     Exception::Stop => "P1: stop or downtime",
     Exception::StartTogether => "P1: start after a downtime",
     Exception::Included => "P1: included during a change",
@@ -78,7 +78,7 @@ impl Coverage {
     /// Counts the exception if its cause is present, and returns whether it is.
     pub(crate) fn excuses(&mut self, exception: Exception, has_cause: bool) -> bool {
         if has_cause {
-            self.met(Group::Exception, exception_word(&exception));
+            self.hit(Group::Exception, exception_label(&exception));
         }
         has_cause
     }

@@ -1,4 +1,4 @@
-//! Every name that there is to be met.
+//! The labels of all counted cases.
 
 use model::{
     fleet::{
@@ -8,39 +8,35 @@ use model::{
     planner::Why,
 };
 
-use super::{EXCEPTIONS, words};
-use crate::scenario::{BLOWS, ITEMS};
+use super::{EXCEPTIONS, labels};
+use crate::scenario::{DISRUPTIONS, ITEMS};
 
-/// What is counted together.
+/// A category of counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Group {
     /// Entries of the log.
     Command,
-    /// What people ask.
+    /// Requests of operators and CI.
     Request,
-    /// What hosts report.
+    /// Reports of hosts.
     Report,
-    /// Choices of the planner that were carried out.
+    /// Planner steps that were applied.
     Step,
-    /// Why something was refused.
     Refusal,
-    /// How far rollouts came.
+    /// Rollout phases.
     Rollout,
-    /// Why rollouts were halted.
     Halt,
-    /// How rollouts ended.
     Outcome,
-    /// How far changes of hosts came.
+    /// Phases of a host's change.
     Phase,
-    /// Why the planner waited.
     Hold,
-    /// What host machines had done.
+    /// Effects of host machines.
     Effect,
-    /// What people do and what goes wrong.
+    /// Operator actions and faults.
     Item,
-    /// What happened to hosts amid of their work.
-    Blow,
-    /// What happens to the log.
+    /// Faults during a change or migration.
+    Disruption,
+    /// Elections.
     Consensus,
     /// The events of `--systems`.
     System,
@@ -57,7 +53,6 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    /// The word for it.
     #[must_use]
     pub(crate) fn word(self) -> &'static str {
         match self {
@@ -73,7 +68,7 @@ impl Group {
             Self::Hold => "hold",
             Self::Effect => "effect",
             Self::Item => "item",
-            Self::Blow => "blow",
+            Self::Disruption => "disruption",
             Self::Consensus => "consensus",
             Self::System => "system",
             Self::Gate => "gate",
@@ -85,9 +80,8 @@ impl Group {
     }
 }
 
-words! {
-    /// The word for a command.
-    pub(crate) fn command_word(Act), COMMANDS:
+labels! {
+    pub(crate) fn command_label(Act), COMMANDS:
     Act::Enrol(_) => "enrol",
     Act::Depart { .. } => "depart",
     Act::Silent { .. } => "silent",
@@ -107,9 +101,8 @@ words! {
     Act::Freeze { .. } | Act::Thaw { .. } => "gates",
 }
 
-words! {
-    /// The word for what somebody asks.
-    pub(crate) fn request_word(Request), REQUESTS:
+labels! {
+    pub(crate) fn request_label(Request), REQUESTS:
     Request::Push { options, .. } if !options.also.is_empty() => "joint push",
     Request::Push { .. } => "push",
     Request::Follow(_) => "follow",
@@ -147,9 +140,8 @@ words! {
     Request::Quarantine { .. } | Request::RollbackAndQuarantine => "quarantine",
 }
 
-words! {
-    /// The word for a report.
-    pub(crate) fn report_word(Report), REPORTS:
+labels! {
+    pub(crate) fn report_label(Report), REPORTS:
     Report::Staged { .. } => "staged",
     Report::NotStaged { .. } => "not staged",
     Report::System(_) => "system",
@@ -171,9 +163,8 @@ words! {
     Report::MigrationEnded { .. } => "migration ended",
 }
 
-words! {
-    /// The word for a choice of the planner.
-    pub(crate) fn step_word(Step), STEPS:
+labels! {
+    pub(crate) fn step_label(Step), STEPS:
     Step::EndStaging { .. } => "end staging",
     Step::Halt { .. } => "halt",
     Step::GrantMigration { .. } => "grant migration",
@@ -193,9 +184,8 @@ words! {
     Step::AlarmFired { .. } | Step::PassStart { .. } | Step::SetHeld { .. } => "gates",
 }
 
-words! {
-    /// The word for a refusal.
-    pub(crate) fn refusal_word(Refusal), REFUSALS:
+labels! {
+    pub(crate) fn refusal_label(Refusal), REFUSALS:
     Refusal::UnknownService { .. } => "unknown service",
     Refusal::UnknownHost { .. } => "unknown host",
     Refusal::NotAllowed(_) => "not allowed",
@@ -223,9 +213,8 @@ words! {
     Refusal::Rejected(_) | Refusal::NotNow(_) => "not now",
 }
 
-words! {
-    /// The word for how far a rollout is.
-    pub(crate) fn rollout_word(RolloutPhase), ROLLOUTS:
+labels! {
+    pub(crate) fn rollout_label(RolloutPhase), ROLLOUTS:
     RolloutPhase::Queued => "queued",
     RolloutPhase::Staging => "staging",
     RolloutPhase::Migrating => "migrating",
@@ -237,9 +226,8 @@ words! {
     RolloutPhase::Ended { .. } => "ended",
 }
 
-words! {
-    /// The word for how a rollout ended.
-    pub(crate) fn outcome_word(Outcome), OUTCOMES:
+labels! {
+    pub(crate) fn outcome_label(Outcome), OUTCOMES:
     Outcome::Completed => "completed",
     Outcome::FailedInMigration => "failed in migration",
     Outcome::Failed => "failed",
@@ -249,9 +237,8 @@ words! {
     Outcome::Superseded { .. } => "superseded",
 }
 
-words! {
-    /// The word for why a rollout is halted.
-    pub(crate) fn halt_word(Halt), HALTS:
+labels! {
+    pub(crate) fn halt_label(Halt), HALTS:
     Halt::NotStaged { .. } => "not staged",
     Halt::MigrationUnknown { .. } => "migration unknown",
     Halt::Failed { .. } => "failed",
@@ -263,9 +250,8 @@ words! {
     Halt::Alarm { .. } => "alarm",
 }
 
-words! {
-    /// The word for how far a change is.
-    pub(crate) fn phase_word(PhaseKind), PHASES:
+labels! {
+    pub(crate) fn phase_label(PhaseKind), PHASES:
     PhaseKind::Steady => "steady",
     PhaseKind::Granted => "granted",
     PhaseKind::Draining => "draining",
@@ -280,9 +266,8 @@ words! {
     PhaseKind::Parked => "parked",
 }
 
-words! {
-    /// The name of a hold.
-    pub(crate) fn hold_word(Why), HOLDS:
+labels! {
+    pub(crate) fn hold_label(Why), HOLDS:
     Why::LeaderLearning => "leader_learning",
     Why::Staging { .. } => "staging",
     Why::Secrets { .. } => "secrets_missing",
@@ -322,9 +307,8 @@ words! {
     Why::NoHosts => "no_hosts",
 }
 
-words! {
-    /// The word for what a host machine wants done.
-    pub(crate) fn effect_word(Effect), EFFECTS:
+labels! {
+    pub(crate) fn effect_label(Effect), EFFECTS:
     Effect::Persist(_) => "persist",
     Effect::Observe { .. } => "observe",
     Effect::QueryStanding { .. } => "query standing",
@@ -350,7 +334,6 @@ words! {
     Effect::Only(..) => "only",
 }
 
-/// What happens to the log.
 pub(crate) const ELECTED: &str = "a leader is elected";
 
 /// Every name, by group.
@@ -367,7 +350,7 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
     (Group::Hold, HOLDS),
     (Group::Effect, EFFECTS),
     (Group::Item, ITEMS),
-    (Group::Blow, BLOWS),
+    (Group::Disruption, DISRUPTIONS),
     (Group::Consensus, &[ELECTED]),
     (Group::Exception, EXCEPTIONS),
 ];

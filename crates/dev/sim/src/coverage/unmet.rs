@@ -1,4 +1,4 @@
-//! The names that a run without options need not meet.
+//! The cases that a run without options need not hit.
 
 use super::Group;
 
@@ -41,7 +41,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Refusal, "not allowed", NO_TLS),
     (Group::Refusal, "denied", NO_GATES),
     (Group::Refusal, "second key", NO_TLS),
-    (Group::Request, "break migration lock", "people break the grant that they were shown"),
+    (Group::Request, "break migration lock", "operators break the grant that they were shown"),
     (Group::Request, "sign", "no host requires signatures"),
     (Group::Hold, "unsigned", "no host requires signatures"),
     (Group::Refusal, "agent too old", "all agents are of one build"),
@@ -56,9 +56,9 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (
         Group::Refusal,
         "terminated",
-        "it takes an enrolment on its way for longer than the cloud takes to say that its host is no more",
+        "needs an enrolment that is still in flight when the cloud reports its host as terminated",
     ),
-    (Group::Refusal, "unknown service", "people ask before a host has enrolled: four times in 2000 seeds"),
+    (Group::Refusal, "unknown service", "needs a request before a host has enrolled: four times in 2000 seeds"),
     (Group::Halt, "set back", "twice in 2000 seeds"),
     (Group::Phase, "granted", "a host's own change begins with draining"),
     (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
@@ -70,6 +70,5 @@ const NO_ADVICE: &str = "recoveries are played with --advice";
 const NO_JOBS: &str = "jobs are played with --cron";
 const NO_TLS: &str = "connections and their keys are not simulated";
 
-/// Why what the planner chooses is not refused for this.
 const PLANNED: &str =
-    "the planner counts as the fleet machine does, and what it chose at another revision is refused whole";
+    "the planner applies the fleet machine's rules, and an outdated plan is refused as a whole";

@@ -1,66 +1,65 @@
-//! What is looked at: how many hosts, what their lists can show, and which faults there are how often.
+//! Forming scenarios: the number of hosts, their inventory lists and the faults. Sets of hosts are bit masks.
 
-/// What can happen, and how far it is looked at.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
-    /// In words, for people.
-    pub(super) about: &'static str,
+    /// A description for the output.
+    pub(super) description: &'static str,
     pub(super) hosts: usize,
     pub(super) expected: usize,
     /// For each host, the hosts that its lists can show.
     pub(super) lists: Lists,
-    /// The hosts of a roster of round 1 that the first of them has proposed, and those who have agreed to it before it begins, one bit for each.
+    /// An initial roster of round 1, proposed by its first host: its hosts, and those that have already agreed.
     pub(super) begun: Option<(u8, u8)>,
-    /// Hosts that have formed a group before it begins, one bit for each; all others are new.
+    /// Hosts that have already formed a group. All others are new.
     pub(super) formed: u8,
-    /// Hosts that are listed and never start, one bit for each.
+    /// Hosts that are listed but never start.
     pub(super) absent: u8,
-    /// Hosts whose agents wait for every host, as those of earlier releases do; one bit for each.
+    /// Hosts whose agents wait for every host, as in earlier releases.
     pub(super) earlier: u8,
-    /// Hosts that were launched at most so many places apart were launched together.
+    /// Hosts count as launched together if their indexes differ by at most this.
     pub(super) together: Option<u64>,
     /// Crashes, before or after any effect.
     pub(super) crashes: Faults,
     /// State directories that are emptied.
-    pub(super) emptied: Faults,
-    /// Hosts that are terminated as it begins, after they have said what they had to say; one bit for each.
+    pub(super) disk_losses: Faults,
+    /// Hosts that are terminated at the start, after sending their first messages.
     pub(super) dead: u8,
     /// Hosts that are terminated.
     pub(super) terminated: Faults,
-    /// Initialisings that fail.
+    /// Failures to initialise a group.
     pub(super) failures: Faults,
-    /// Hosts at which an operator sets aside a host, one that is terminated.
+    /// Hosts on which an operator sets a terminated host aside.
     pub(super) set_aside: Faults,
-    /// Rosters of later rounds are not followed up.
+    /// Rosters of later rounds are not explored.
     pub(super) rounds: u64,
-    /// So many states at most, when it is not to look as far as it can.
+    /// The default limit on states.
     pub(super) limit: usize,
-    /// Left out of what every change has to pass.
+    /// Runs only with `--full`.
     pub(super) is_long: bool,
-    /// Here two groups form, as is known and said: nothing else would be well.
+    /// A documented limit: two groups are expected to form.
     pub(super) is_limit: bool,
-    /// A rule is left out of the machines that are looked at: only two groups count, and any message can matter.
+    /// A mutant has disabled a rule. Only two groups count as a violation, and any message can matter.
     pub(super) is_planted: bool,
 }
 
-/// What the inventory's answers show.
+/// The host lists that the inventory can return.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Lists {
     /// All hosts.
-    Whole,
-    /// Any of them, with the one who is answered.
+    Complete,
+    /// Any subset that includes the asking host.
     Any,
-    /// For each host its own, one bit for each host.
-    These(&'static [&'static [u8]]),
+    /// The possible lists of each host.
+    PerHost(&'static [&'static [u8]]),
 }
 
-/// A kind of fault.
+/// The budget for one kind of fault.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Faults {
-    /// So many in one history.
+    /// The maximum per history.
     pub(super) count: u8,
-    /// At these hosts, one bit for each.
+    /// The hosts on which it can occur.
     pub(super) at: u8,
 }
 
@@ -76,7 +75,7 @@ pub(super) const fn at(count: u8, at: u8) -> Faults {
 
 pub(super) const BASE: Scenario = Scenario {
     name: "",
-    about: "",
+    description: "",
     hosts: 3,
     expected: 2,
     lists: Lists::Any,
@@ -86,7 +85,7 @@ pub(super) const BASE: Scenario = Scenario {
     earlier: 0,
     together: None,
     crashes: NONE,
-    emptied: NONE,
+    disk_losses: NONE,
     dead: 0,
     terminated: NONE,
     failures: NONE,
@@ -98,11 +97,11 @@ pub(super) const BASE: Scenario = Scenario {
     is_planted: false,
 };
 
-/// All rules are kept: never two groups, and whatever happened, one forms.
-pub(super) const KEPT: &[Scenario] = &[
+/// Scenarios in which exactly one group must form.
+pub(super) const SAFE: &[Scenario] = &[
     Scenario {
         name: "two",
-        about: "2 of 2 hosts expected, any lists, 2 crashes, 1 initialising fails",
+        description: "2 of 2 hosts expected, any lists, 2 crashes, 1 failed initialisation",
         hosts: 2,
         crashes: any(2),
         failures: any(1),
@@ -110,26 +109,26 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "calm",
-        about: "3 of 3 hosts expected, whole lists, no crash, one round",
+        description: "3 of 3 hosts expected, complete lists, no crash, one round",
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         rounds: 1,
         limit: 1_000_000,
         ..BASE
     },
     Scenario {
         name: "crashes",
-        about: "3 of 3 hosts expected, whole lists, 2 crashes, 1 initialising fails",
+        description: "3 of 3 hosts expected, complete lists, 2 crashes, 1 failed initialisation",
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         crashes: any(2),
         failures: any(1),
         ..BASE
     },
-    Scenario { name: "lists", about: "2 of 3 hosts expected, any lists, no crash", ..BASE },
+    Scenario { name: "lists", description: "2 of 3 hosts expected, any lists, no crash", ..BASE },
     Scenario {
         name: "agreed",
-        about: "2 of 3 hosts expected, all have agreed, any lists, 1 crash, 1 host terminated",
+        description: "2 of 3 hosts expected, all have agreed, any lists, 1 crash, 1 host terminated",
         begun: Some((0b111, 0b111)),
         crashes: any(1),
         terminated: any(1),
@@ -137,19 +136,19 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "four",
-        about: "3 of 4 hosts expected, two lists with two hosts in common, of whom one crashes",
+        description: "3 of 4 hosts expected, two lists with two hosts in common, of whom one crashes",
         hosts: 4,
         expected: 3,
-        lists: Lists::These(&[&[0b0111], &[], &[], &[0b1110]]),
+        lists: Lists::PerHost(&[&[0b0111], &[], &[], &[0b1110]]),
         crashes: at(1, 0b0110),
         ..BASE
     },
     Scenario {
         name: "four-agreed",
-        about: "3 of 4 hosts expected, all have agreed, whole lists, 1 crash, 1 host terminated",
+        description: "3 of 4 hosts expected, all have agreed, complete lists, 1 crash, 1 host terminated",
         hosts: 4,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         begun: Some((0b1111, 0b1111)),
         crashes: any(1),
         terminated: any(1),
@@ -157,19 +156,19 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "five",
-        about: "3 of 5 hosts expected, two lists with one host in common, which crashes",
+        description: "3 of 5 hosts expected, two lists with one host in common, which crashes",
         hosts: 5,
         expected: 3,
-        lists: Lists::These(&[&[0b0_0111], &[], &[], &[], &[0b1_1100]]),
+        lists: Lists::PerHost(&[&[0b0_0111], &[], &[], &[], &[0b1_1100]]),
         crashes: at(1, 0b0_0100),
         ..BASE
     },
     Scenario {
         name: "five-agreed",
-        about: "3 of 5 hosts expected, all have agreed, whole lists, 1 crash, 1 host terminated",
+        description: "3 of 5 hosts expected, all have agreed, complete lists, 1 crash, 1 host terminated",
         hosts: 5,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         begun: Some((0b1_1111, 0b1_1111)),
         crashes: any(1),
         terminated: any(1),
@@ -177,15 +176,15 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "emptied",
-        about: "3 of 3 hosts expected, whole lists, 1 host loses its disk",
+        description: "3 of 3 hosts expected, complete lists, 1 host loses its disk",
         expected: 3,
-        lists: Lists::Whole,
-        emptied: any(1),
+        lists: Lists::Complete,
+        disk_losses: any(1),
         ..BASE
     },
     Scenario {
         name: "absent",
-        about: "2 of 3 hosts expected, any lists, one never starts, 1 crash",
+        description: "2 of 3 hosts expected, any lists, one never starts, 1 crash",
         absent: 0b100,
         crashes: any(1),
         limit: 200_000,
@@ -193,29 +192,29 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "absent-four",
-        about: "3 of 4 hosts expected, whole lists, one never starts, 1 crash",
+        description: "3 of 4 hosts expected, complete lists, one never starts, 1 crash",
         hosts: 4,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         absent: 0b0010,
         crashes: any(1),
         ..BASE
     },
     Scenario {
         name: "absent-two",
-        about: "3 of 5 hosts expected, whole lists, two never start",
+        description: "3 of 5 hosts expected, complete lists, two never start",
         hosts: 5,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         absent: 0b1_0010,
         ..BASE
     },
     Scenario {
         name: "absent-oldest",
-        about: "3 of 4 hosts expected, all launched together, whole lists, the oldest never starts, 1 crash",
+        description: "3 of 4 hosts expected, all launched together, complete lists, the oldest never starts, 1 crash",
         hosts: 4,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         absent: 0b0001,
         together: Some(3),
         crashes: any(1),
@@ -223,52 +222,52 @@ pub(super) const KEPT: &[Scenario] = &[
     },
     Scenario {
         name: "mixed",
-        about: "2 of 3 hosts expected, any lists, the agent of one is of an earlier release",
+        description: "2 of 3 hosts expected, any lists, the agent of one is of an earlier release",
         earlier: 0b010,
         ..BASE
     },
     Scenario {
         name: "grown",
-        about: "3 of 5 hosts expected, whole lists, the two oldest have a group",
+        description: "3 of 5 hosts expected, complete lists, the two oldest have a group",
         hosts: 5,
         expected: 3,
-        lists: Lists::Whole,
+        lists: Lists::Complete,
         formed: 0b0_0011,
         ..BASE
     },
     Scenario {
         name: "grown-from-one",
-        about: "2 of 3 hosts expected, the last launched later, whole lists, the oldest has a group, alone, and does not answer",
-        lists: Lists::Whole,
+        description: "2 of 3 hosts expected, the last launched later, complete lists, the oldest has a group, alone, and does not answer",
+        lists: Lists::Complete,
         formed: 0b001,
         together: Some(1),
         ..BASE
     },
 ];
 
-/// What no rule prevents, so that `bootstrap_expect` must be more than half of the fleet.
+/// Cases in which no rule prevents two groups. They are why `bootstrap_expect` must exceed half of the fleet.
 pub(super) const LIMITS: &[Scenario] = &[
     Scenario {
         name: "limit-halves",
-        about: "1 of 2 hosts expected, two lists with no host in common",
+        description: "1 of 2 hosts expected, two lists with no host in common",
         hosts: 2,
         expected: 1,
-        lists: Lists::These(&[&[0b01], &[0b10]]),
+        lists: Lists::PerHost(&[&[0b01], &[0b10]]),
         is_limit: true,
         ..BASE
     },
     Scenario {
         name: "limit-emptied",
-        about: "2 of 3 hosts expected, two lists with one host in common, which agrees and loses its disk",
-        lists: Lists::These(&[&[0b101], &[0b110], &[]]),
-        emptied: at(1, 0b100),
+        description: "2 of 3 hosts expected, two lists with one host in common, which agrees and loses its disk",
+        lists: Lists::PerHost(&[&[0b101], &[0b110], &[]]),
+        disk_losses: at(1, 0b100),
         is_limit: true,
         ..BASE
     },
     Scenario {
         name: "limit-aside",
-        about: "2 of 3 hosts expected, two operators set a terminated host aside on two hosts that do not know each other",
-        lists: Lists::These(&[&[0b101], &[0b110], &[]]),
+        description: "2 of 3 hosts expected, two operators set a terminated host aside on two hosts that do not know each other",
+        lists: Lists::PerHost(&[&[0b101], &[0b110], &[]]),
         terminated: at(1, 0b100),
         set_aside: at(2, 0b011),
         is_limit: true,
@@ -276,8 +275,8 @@ pub(super) const LIMITS: &[Scenario] = &[
     },
     Scenario {
         name: "limit-grown-at-once",
-        about: "2 of 3 hosts expected, all launched together, whole lists, the oldest has a group, alone, and does not answer",
-        lists: Lists::Whole,
+        description: "2 of 3 hosts expected, all launched together, complete lists, the oldest has a group, alone, and does not answer",
+        lists: Lists::Complete,
         formed: 0b001,
         together: Some(2),
         is_limit: true,
@@ -285,20 +284,20 @@ pub(super) const LIMITS: &[Scenario] = &[
     },
     Scenario {
         name: "limit-emptied-most",
-        about: "2 of 3 hosts expected, whole lists, two have a group, of whom the oldest loses its disk and one does not answer",
-        lists: Lists::Whole,
+        description: "2 of 3 hosts expected, complete lists, two have a group, of whom the oldest loses its disk and one does not answer",
+        lists: Lists::Complete,
         formed: 0b011,
-        emptied: at(1, 0b001),
+        disk_losses: at(1, 0b001),
         is_limit: true,
         ..BASE
     },
 ];
 
-/// All rules are kept, with more hosts than can be looked at one state at a time.
+/// Safe scenarios with too many hosts for an exhaustive search.
 pub(super) const WALKS: &[Scenario] = &[
     Scenario {
         name: "four-drawn",
-        about: "3 of 4 hosts expected, any lists, 2 crashes, 1 host terminated, 1 initialising fails",
+        description: "3 of 4 hosts expected, any lists, 2 crashes, 1 host terminated, 1 failed initialisation",
         hosts: 4,
         expected: 3,
         crashes: any(2),
@@ -308,7 +307,7 @@ pub(super) const WALKS: &[Scenario] = &[
     },
     Scenario {
         name: "five-drawn",
-        about: "3 of 5 hosts expected, any lists, 2 crashes, 1 host terminated, 1 initialising fails",
+        description: "3 of 5 hosts expected, any lists, 2 crashes, 1 host terminated, 1 failed initialisation",
         hosts: 5,
         expected: 3,
         crashes: any(2),

@@ -1,4 +1,4 @@
-//! Hosts and messages by number, and what comes of each event at each of them: the machine is asked once.
+//! Interns host states and messages, and caches transitions so that the machine computes each only once.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,41 +13,41 @@ use model::{
 
 use super::{
     HostNo,
-    local::{Body, Happens, Letter, Local, Outcome},
+    node::{Body, Input, Message, Node, Outcome},
     scenario::Scenario,
 };
 
-pub(super) type LocalId = u32;
-pub(super) type LetterId = u32;
+pub(super) type NodeId = u32;
+pub(super) type MessageId = u32;
 
-/// A host after something happened, and what it sent.
+/// A host's state after an input, and the messages that it sent.
 #[derive(Debug)]
-pub(super) struct After {
-    pub(super) local: LocalId,
-    pub(super) sent: Vec<LetterId>,
+pub(super) struct Transition {
+    pub(super) node: NodeId,
+    pub(super) sent: Vec<MessageId>,
 }
 
-/// What is asked of a host again and again.
+/// Cached properties of a host state.
 #[derive(Debug, Clone)]
-pub(super) struct Traits {
+pub(super) struct Summary {
     /// The group that it is in, or that is on its disk.
     pub(super) group: Option<u32>,
     pub(super) is_in_two: bool,
     /// The groups that it was ever a voter of, and how many voters each has.
     pub(super) voted: Vec<(u32, usize)>,
     pub(super) is_terminated: bool,
-    /// It is in a group, and nothing but the loss of its disk changes that.
+    /// It is in a group. Only the loss of its disk changes that.
     pub(super) is_member: bool,
     /// A group is being started.
     pub(super) is_running: bool,
     pub(super) round: u64,
 }
 
-/// Numbers are mixed well enough by one multiplication.
+/// One multiplication mixes integer keys well enough.
 #[derive(Default)]
-pub(super) struct Quick(u64);
+pub(super) struct FastHasher(u64);
 
-impl Hasher for Quick {
+impl Hasher for FastHasher {
     fn write(&mut self, bytes: &[u8]) {
         for byte in bytes {
             self.write_u64(u64::from(*byte));
@@ -70,152 +70,151 @@ impl Hasher for Quick {
     }
 }
 
-type QuickMap<K, V> = HashMap<K, V, BuildHasherDefault<Quick>>;
+type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<FastHasher>>;
 
 pub(super) struct Table {
     pub(super) scenario: Scenario,
-    locals: Vec<Rc<Local>>,
-    traits: Vec<Traits>,
-    local_ids: HashMap<Rc<Local>, LocalId>,
-    letters: Vec<Rc<Letter>>,
+    nodes: Vec<Rc<Node>>,
+    summary: Vec<Summary>,
+    node_ids: HashMap<Rc<Node>, NodeId>,
+    messages: Vec<Rc<Message>>,
     receivers: Vec<HostNo>,
-    /// For each message that says so, the group that took its receiver in.
+    /// For each `Joined` message, the group that admitted its receiver.
     joins: Vec<Option<u32>>,
-    letter_ids: HashMap<Rc<Letter>, LetterId>,
+    message_ids: HashMap<Rc<Message>, MessageId>,
     clusters: Vec<ClusterId>,
-    afters: QuickMap<(LocalId, Happens), Rc<[After]>>,
-    stale: QuickMap<(LocalId, LetterId), bool>,
+    transitions: FastMap<(NodeId, Input), Rc<[Transition]>>,
+    stale: FastMap<(NodeId, MessageId), bool>,
 }
 
 impl Table {
     pub(super) fn new(scenario: Scenario) -> Self {
         Self {
             scenario,
-            locals: Vec::new(),
-            traits: Vec::new(),
-            local_ids: HashMap::new(),
-            letters: Vec::new(),
+            nodes: Vec::new(),
+            summary: Vec::new(),
+            node_ids: HashMap::new(),
+            messages: Vec::new(),
             receivers: Vec::new(),
             joins: Vec::new(),
-            letter_ids: HashMap::new(),
+            message_ids: HashMap::new(),
             clusters: Vec::new(),
-            afters: QuickMap::default(),
-            stale: QuickMap::default(),
+            transitions: FastMap::default(),
+            stale: FastMap::default(),
         }
     }
 
-    pub(super) fn local(&self, id: LocalId) -> &Local {
-        &self.locals[id as usize]
+    pub(super) fn node(&self, id: NodeId) -> &Node {
+        &self.nodes[id as usize]
     }
 
-    pub(super) fn traits(&self, id: LocalId) -> &Traits {
-        &self.traits[id as usize]
+    pub(super) fn summary(&self, id: NodeId) -> &Summary {
+        &self.summary[id as usize]
     }
 
-    pub(super) fn letter(&self, id: LetterId) -> &Letter {
-        &self.letters[id as usize]
+    pub(super) fn message(&self, id: MessageId) -> &Message {
+        &self.messages[id as usize]
     }
 
-    pub(super) fn receiver(&self, id: LetterId) -> HostNo {
+    pub(super) fn receiver(&self, id: MessageId) -> HostNo {
         self.receivers[id as usize]
     }
 
-    /// The group that takes the receiver in.
-    pub(super) fn joins(&self, id: LetterId) -> Option<u32> {
+    /// The group that admits the receiver.
+    pub(super) fn joins(&self, id: MessageId) -> Option<u32> {
         self.joins[id as usize]
     }
 
-    /// What comes of it: first all the way, then with a crash after each effect.
-    pub(super) fn after(&mut self, id: LocalId, happens: Happens) -> Rc<[After]> {
-        if let Some(known) = self.afters.get(&(id, happens)) {
+    /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
+    pub(super) fn after(&mut self, id: NodeId, input: Input) -> Rc<[Transition]> {
+        if let Some(known) = self.transitions.get(&(id, input)) {
             return known.clone();
         }
-        let local = self.locals[id as usize].clone();
-        let letter = match happens {
-            Happens::Arrives(letter) => Some(self.letters[letter as usize].clone()),
+        let node = self.nodes[id as usize].clone();
+        let message = match input {
+            Input::Deliver(message) => Some(self.messages[message as usize].clone()),
             _ => None,
         };
-        let outcomes = match local.is_terminated {
+        let outcomes = match node.is_terminated {
             true => Vec::new(),
-            false => local.after(&self.scenario, happens, letter.as_deref()),
+            false => node.after(&self.scenario, input, message.as_deref()),
         };
-        let mut afters: Vec<After> = Vec::new();
+        let mut transitions: Vec<Transition> = Vec::new();
         for outcome in outcomes {
-            let after = self.note(outcome);
-            if !afters.iter().any(|other| other.local == after.local && other.sent == after.sent) {
-                afters.push(after);
+            let after = self.intern_outcome(outcome);
+            if !transitions.iter().any(|other| other.node == after.node && other.sent == after.sent) {
+                transitions.push(after);
             }
         }
-        let afters: Rc<[After]> = afters.into();
-        self.afters.insert((id, happens), afters.clone());
-        afters
+        let transitions: Rc<[Transition]> = transitions.into();
+        self.transitions.insert((id, input), transitions.clone());
+        transitions
     }
 
-    /// Whether a message can never change its receiver any more: an answer about a roster that it was bound to, and is not bound to again.
-    pub(super) fn is_stale(&mut self, id: LocalId, letter: LetterId) -> bool {
-        if let Some(known) = self.stale.get(&(id, letter)) {
+    /// Whether a message can no longer affect its receiver, because it concerns a roster that the host has left.
+    pub(super) fn is_stale(&mut self, id: NodeId, message: MessageId) -> bool {
+        if let Some(known) = self.stale.get(&(id, message)) {
             return *known;
         }
-        let local = &self.locals[id as usize];
-        let body = &self.letters[letter as usize].body;
+        let node = &self.nodes[id as usize];
+        let body = &self.messages[message as usize].body;
         let is_stale = match body {
             _ if self.scenario.is_planted
-                || self.scenario.emptied.count > 0
-                || local.stored != *local.former.record() =>
+                || self.scenario.disk_losses.count > 0
+                || node.stored != *node.former.record() =>
             {
                 false
             }
             Body::Answer(Answer { said, gone, .. }) => match said {
                 Said::Agreed { cluster } | Said::Refused { cluster, .. } | Said::Withdrawn { cluster } => {
-                    local.stored.bound().is_none_or(|roster| roster.cluster != *cluster)
-                        && gone.keys().all(|host| local.stored.gone.contains_key(host))
+                    node.stored.bound().is_none_or(|roster| roster.cluster != *cluster)
+                        && gone.keys().all(|host| node.stored.gone.contains_key(host))
                 }
                 Said::NoGroup { .. } | Said::Group { .. } => false,
             },
             _ => false,
         };
-        self.stale.insert((id, letter), is_stale);
+        self.stale.insert((id, message), is_stale);
         is_stale
     }
 
-    fn note(&mut self, outcome: Outcome) -> After {
-        let sent: BTreeSet<LetterId> =
-            outcome.sent.into_iter().map(|letter| self.number_letter(letter)).collect();
-        After { local: self.number(outcome.local), sent: sent.into_iter().collect() }
+    fn intern_outcome(&mut self, outcome: Outcome) -> Transition {
+        let sent: BTreeSet<MessageId> =
+            outcome.sent.into_iter().map(|message| self.intern_message(message)).collect();
+        Transition { node: self.intern(outcome.node), sent: sent.into_iter().collect() }
     }
 
-    /// The number of a host as it is.
-    pub(super) fn number(&mut self, local: Local) -> LocalId {
-        if let Some(id) = self.local_ids.get(&local) {
+    pub(super) fn intern(&mut self, node: Node) -> NodeId {
+        if let Some(id) = self.node_ids.get(&node) {
             return *id;
         }
-        let id = LocalId::try_from(self.locals.len()).unwrap_or(LocalId::MAX);
-        let groups: Vec<ClusterId> = local.groups().into_iter().cloned().collect();
-        let group = groups.first().map(|cluster| self.number_cluster(cluster));
-        let voted: Vec<(ClusterId, usize)> = local
+        let id = NodeId::try_from(self.nodes.len()).unwrap_or(NodeId::MAX);
+        let groups: Vec<ClusterId> = node.groups().into_iter().cloned().collect();
+        let group = groups.first().map(|cluster| self.intern_cluster(cluster));
+        let voted: Vec<(ClusterId, usize)> = node
             .voted()
             .into_iter()
             .map(|roster| (roster.cluster.clone(), roster.voters().count()))
             .collect();
         let voted =
-            voted.into_iter().map(|(cluster, voters)| (self.number_cluster(&cluster), voters)).collect();
-        self.traits.push(Traits {
+            voted.into_iter().map(|(cluster, voters)| (self.intern_cluster(&cluster), voters)).collect();
+        self.summary.push(Summary {
             voted,
-            group: group.filter(|_| !local.is_terminated),
-            is_in_two: !local.is_terminated && groups.len() > 1,
-            is_terminated: local.is_terminated,
-            is_member: matches!(local.stored.standing, FormingState::Member { .. })
-                && local.stored == *local.former.record(),
-            is_running: local.running.is_some(),
-            round: local.former.record().round,
+            group: group.filter(|_| !node.is_terminated),
+            is_in_two: !node.is_terminated && groups.len() > 1,
+            is_terminated: node.is_terminated,
+            is_member: matches!(node.stored.standing, FormingState::Member { .. })
+                && node.stored == *node.former.record(),
+            is_running: node.running.is_some(),
+            round: node.former.record().round,
         });
-        let local = Rc::new(local);
-        self.locals.push(local.clone());
-        self.local_ids.insert(local, id);
+        let node = Rc::new(node);
+        self.nodes.push(node.clone());
+        self.node_ids.insert(node, id);
         id
     }
 
-    fn number_cluster(&mut self, cluster: &ClusterId) -> u32 {
+    fn intern_cluster(&mut self, cluster: &ClusterId) -> u32 {
         let place = self.clusters.iter().position(|known| known == cluster).unwrap_or_else(|| {
             self.clusters.push(cluster.clone());
             self.clusters.len() - 1
@@ -223,20 +222,20 @@ impl Table {
         u32::try_from(place).unwrap_or(u32::MAX)
     }
 
-    fn number_letter(&mut self, letter: Letter) -> LetterId {
-        if let Some(id) = self.letter_ids.get(&letter) {
+    fn intern_message(&mut self, message: Message) -> MessageId {
+        if let Some(id) = self.message_ids.get(&message) {
             return *id;
         }
-        let id = LetterId::try_from(self.letters.len()).unwrap_or(LetterId::MAX);
-        let letter = Rc::new(letter);
-        let joins = match &letter.body {
-            Body::Joined(cluster) => Some(self.number_cluster(cluster)),
+        let id = MessageId::try_from(self.messages.len()).unwrap_or(MessageId::MAX);
+        let message = Rc::new(message);
+        let joins = match &message.body {
+            Body::Joined(cluster) => Some(self.intern_cluster(cluster)),
             _ => None,
         };
         self.joins.push(joins);
-        self.receivers.push(letter.to);
-        self.letters.push(letter.clone());
-        self.letter_ids.insert(letter, id);
+        self.receivers.push(message.to);
+        self.messages.push(message.clone());
+        self.message_ids.insert(message, id);
         id
     }
 }

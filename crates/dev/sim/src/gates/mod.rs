@@ -1,9 +1,9 @@
-//! The additions of `--gates` to both worlds: gated policies, their windows and alarms, the people who open them, and the checks.
+//! The additions of `--gates` to both worlds: gated policies, windows, alarms, operators and checks.
 //!
 //! All of it draws from its own streams, so a seed without `--gates` keeps its scenario.
 
 mod checks;
-mod people;
+mod operators;
 mod policies;
 mod sources;
 
@@ -16,14 +16,14 @@ use model::{
 
 use self::checks::Record;
 pub(crate) use self::{
-    people::{Action, is_manual, operator},
+    operators::{Action, is_manual, operator},
     policies::add_gates,
     sources::Sources,
 };
 use crate::{
     At, Coverage,
     clock::Clock,
-    coverage::{EXCEPTIONS, Group, Names, words},
+    coverage::{EXCEPTIONS, Group, Names, labels},
 };
 
 /// The state of gates in one run.
@@ -36,10 +36,11 @@ pub(crate) struct Gates {
     record: Record,
 }
 
-/// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan may be committed much later.
+/// The moment at which a leader plans. Windows and alarms are checked as of then, because a plan may be committed much
+/// later.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Moment {
-    pub(crate) reign: u64,
+    pub(crate) term: u64,
     pub(crate) at: At,
     /// The last entry that the leader knew.
     pub(crate) revision: Revision,
@@ -53,17 +54,17 @@ pub(crate) struct Planning<'a> {
 }
 
 impl Gates {
-    fn met_rare(&mut self, name: &'static str) {
-        self.coverage.met(Group::Rare, name);
+    fn hit_rare(&mut self, name: &'static str) {
+        self.coverage.hit(Group::Rare, name);
     }
 
-    fn met(&mut self, name: &'static str) {
-        self.coverage.met(Group::Gate, name);
+    fn hit(&mut self, name: &'static str) {
+        self.coverage.hit(Group::Gate, name);
     }
 }
 
-words! {
-    fn wait_word(GateWait), WAITS:
+labels! {
+    fn wait_label(GateWait), WAITS:
     GateWait::Frozen { .. } => "hold: frozen",
     GateWait::Approval { has: 0, .. } => "hold: no approval",
     GateWait::Approval { .. } => "hold: too few approvals",
@@ -75,8 +76,8 @@ words! {
     GateWait::Watching { .. } => "hold: watching an alarm",
 }
 
-/// From so many seeds on, a name that was never met is a failure.
-pub(crate) const ENOUGH: u64 = 500;
+/// With at least this many seeds, a coverage gap is a failure.
+pub(crate) const MIN_SEEDS: u64 = 500;
 
 /// The required coverage, in both worlds.
 pub(crate) const NAMES: Names = &[

@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::Moment;
-use crate::{At, Chance, clock::Clock};
+use crate::{At, Rng, clock::Clock};
 
 /// The time between two readings of an alarm, in milliseconds.
 const POLL_INTERVAL: u64 = 1500;
@@ -20,7 +20,7 @@ pub(super) const VALID_FOR: u64 = 3 * POLL_INTERVAL;
 #[derive(Default)]
 pub(crate) struct Sources {
     /// The faults have ended, so every alarm answers in time and is quiet.
-    pub(crate) is_calm: bool,
+    pub(crate) faults_ended: bool,
     /// Each leader's latest call for each alarm.
     calls: Vec<Call>,
     /// The calls whose answers have reached their leaders, oldest first.
@@ -30,7 +30,7 @@ pub(crate) struct Sources {
 /// One reading of an alarm.
 #[derive(Clone)]
 pub(super) struct Call {
-    pub(super) reign: u64,
+    pub(super) term: u64,
     pub(super) asked: At,
     pub(super) answered: At,
     pub(super) reading: AlarmReading,
@@ -44,15 +44,15 @@ fn seed_of(text: &str) -> u64 {
 
 /// A window opens periodically. Some stay closed for longer than the staging deadline.
 pub(super) fn window_at(window: &Window, at: At) -> WindowReading {
-    let mut chance = Chance::new(seed_of(&window.open[0]), 0);
-    if chance.one_in(15) {
+    let mut rng = Rng::new(seed_of(&window.open[0]), 0);
+    if rng.one_in(15) {
         return WindowReading::Unreadable { reason: "unknown zone".into() };
     }
     // Windows are open at each multiple of this, so that those of one point always overlap.
     const COMMON_PERIOD: u64 = 120_000;
-    let period = COMMON_PERIOD / chance.pick(&[1, 3, 6, 12]);
-    let open = chance.between(2000, period * 3 / 4);
-    let phase = (at + chance.below(open - 1500)) % period;
+    let period = COMMON_PERIOD / rng.pick(&[1, 3, 6, 12]);
+    let open = rng.between(2000, period * 3 / 4);
+    let phase = (at + rng.below(open - 1500)) % period;
     if phase < open {
         WindowReading::Open { closes_in: Some(Duration::from_millis(open - phase)) }
     } else {
@@ -66,16 +66,16 @@ fn alarm_at(query: &AlarmQuery, at: At) -> (AlarmReading, u64) {
         unreachable!("no other source is drawn")
     };
     let seed = seed_of(url);
-    let mut source = Chance::new(seed, 0);
-    let mut spell = Chance::new(seed, 1 + at / source.pick(&[1000, 7000, 30_000]));
-    let [fires, fails, hangs] = [(); 3].map(|()| spell.per_mille(*source.pick(&[0, 0, 150, 400])));
-    let is_bad_release = !query.changed.is_empty() && Chance::new(!seed, query.rollout.0).one_in(6);
+    let mut source = Rng::new(seed, 0);
+    let mut period = Rng::new(seed, 1 + at / source.pick(&[1000, 7000, 30_000]));
+    let [fires, fails, hangs] = [(); 3].map(|()| period.per_mille(*source.pick(&[0, 0, 150, 400])));
+    let is_bad_release = !query.changed.is_empty() && Rng::new(!seed, query.rollout.0).one_in(6);
     let reading = match (fails, fires || is_bad_release) {
         (true, _) => AlarmReading::Unknown { reason: "no data".into() },
         (false, true) => AlarmReading::Firing,
         (false, false) => AlarmReading::Quiet,
     };
-    (reading, spell.below(if hangs { 4 * VALID_FOR } else { *source.pick(&[1, 1000]) }))
+    (reading, period.below(if hangs { 4 * VALID_FOR } else { *source.pick(&[1, 1000]) }))
 }
 
 impl Sources {
@@ -85,19 +85,19 @@ impl Sources {
         fleet: &Fleet,
         sightings: &mut Sightings,
         clock: Clock,
-        Moment { reign, at, .. }: Moment,
+        Moment { term, at, .. }: Moment,
     ) -> Option<At> {
         for window in wanted_windows(fleet) {
             sightings.record_window(window, window_at(window, at), clock.read(at));
         }
         self.calls
-            .retain(|call| call.reign != reign || !call.is_delivered || at < call.asked + POLL_INTERVAL);
+            .retain(|call| call.term != term || !call.is_delivered || at < call.asked + POLL_INTERVAL);
         for query in wanted_alarms(fleet) {
-            if !self.calls.iter().any(|call| call.reign == reign && call.query == query) {
+            if !self.calls.iter().any(|call| call.term == term && call.query == query) {
                 let (reading, takes) =
-                    if self.is_calm { (AlarmReading::Quiet, 0) } else { alarm_at(&query, at) };
+                    if self.faults_ended { (AlarmReading::Quiet, 0) } else { alarm_at(&query, at) };
                 self.calls.push(Call {
-                    reign,
+                    term,
                     asked: at,
                     answered: at + takes,
                     reading,
@@ -107,7 +107,7 @@ impl Sources {
             }
         }
         for call in
-            self.calls.iter_mut().filter(|it| it.reign == reign && !it.is_delivered && it.answered <= at)
+            self.calls.iter_mut().filter(|it| it.term == term && !it.is_delivered && it.answered <= at)
         {
             sightings.record_alarm(
                 &call.query,
@@ -115,10 +115,11 @@ impl Sources {
                 clock.read(call.asked),
                 Duration::from_millis(VALID_FOR),
             );
-            (call.is_delivered, call.answered) = (true, at);
+            call.is_delivered = true;
+            call.answered = at;
             self.answered.push(call.clone());
         }
-        let own = self.calls.iter().filter(|call| call.reign == reign);
+        let own = self.calls.iter().filter(|call| call.term == term);
         own.map(|call| if call.is_delivered { call.asked + POLL_INTERVAL } else { call.answered }).min()
     }
 

@@ -37,14 +37,10 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             .is_some_and(|(host, service)| world.scenario.backs_up(host, service))
     };
     for (name, service) in &applied.after.services {
+        let mut sharing = service.database.partners.iter().chain([name]);
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
             && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
-            && service
-                .database
-                .partners
-                .iter()
-                .chain([name])
-                .any(|name| applied.after.declaring(name).any(|(_, here)| here.declaration.backs_up))
+            && sharing.any(|name| applied.after.declaring(name).any(|(_, here)| here.declaration.backs_up))
         {
             return Err((
                 "backup",

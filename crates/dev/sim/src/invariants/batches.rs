@@ -1,6 +1,6 @@
-//! `instances_at_once`: a change keeps no more instances of a host out of service than that, in either direction, and ends with all of
-//! them on one release. A rollback takes no further batch while an instance that it has restored is down. P4 checks the order of the
-//! steps for each instance.
+//! `instances_at_once`: a change keeps no more instances of a host out of service than that, in either direction, and
+//! ends with all of them on one release. A rollback takes no further batch while an instance that it has restored is
+//! down. P4 checks the order of the steps for each instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,9 +17,8 @@ use crate::{
 };
 
 /// The time that an agent gets to learn of a process's exit, in milliseconds.
-const NOTICE: u64 = 1_000;
+const EXIT_NOTICE_MS: u64 = 1_000;
 
-/// The state of the check.
 #[derive(Default)]
 pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
@@ -34,7 +33,7 @@ pub(crate) struct Batches {
 
 impl Batches {
     /// A process, a target or the ledger has changed.
-    pub(crate) fn look(&mut self, world: &World, spot: Spot) {
+    pub(crate) fn update(&mut self, world: &World, spot: Spot) {
         if world.is_spot_in_service(spot) {
             self.out.remove(&spot);
         }
@@ -53,8 +52,8 @@ impl Batches {
         }
     }
 
-    /// The balancer reports an instance in service. One that is joining counts as back even if the answer predates its drain: the
-    /// guide states that limit.
+    /// The balancer reports an instance in service. One that is joining counts as back even if the answer predates its
+    /// drain: the guide states that limit.
     pub(crate) fn found_in_service(&mut self, world: &World, spot: Spot) {
         let Some(change) = &world.ledger(spot).change else { return };
         let rejoins = world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
@@ -69,7 +68,7 @@ impl Batches {
 
     /// A host has stored its ledger.
     pub(crate) fn stored(&mut self, world: &World, front: Spot) -> Verdict {
-        self.look(world, front);
+        self.update(world, front);
         let key = (front.host, front.service);
         let before = self.pending.remove(&key).unwrap_or_default();
         let rollback = world.ledger(front).change.as_ref().filter(|it| it.fallback && !it.phase.is_going());
@@ -81,7 +80,7 @@ impl Batches {
             if batches.current.contains(&number) {
                 takes_one |= before.contains(&number) && world.is_spot_in_service(one);
             } else if !batches.pending.contains(&number) {
-                dead = dead.or(self.down.get(&one).filter(|since| *since + NOTICE < world.at).map(|_| one));
+                dead = dead.or(self.down.get(&one).filter(|since| *since + EXIT_NOTICE_MS < world.at).map(|_| one));
             }
         }
         match dead.filter(|_| takes_one) {
@@ -92,7 +91,7 @@ impl Batches {
 
     /// An instance is about to be deregistered or stopped.
     pub(crate) fn disturbs(&mut self, world: &World, spot: Spot) -> Verdict {
-        self.look(world, spot);
+        self.update(world, spot);
         let limit = world.scenario.service(spot.service).instances_at_once;
         let (Some(limit), Some(change)) = (limit, &world.ledger(spot).change) else { return Ok(()) };
         if self.exempt.contains(&(spot.host, spot.service)) || !world.is_spot_in_service(spot) {
@@ -100,10 +99,10 @@ impl Batches {
         }
         self.out.insert(spot, change.fence);
         let out = world.instances(spot).filter(|one| self.out.get(one) == Some(&change.fence)).count();
-        if (limit as usize) < out {
+        if out > limit as usize {
             return Err((
                 "batches",
-                format!("{spot} is taken out, and {out} instances are out then, of {limit}"),
+                format!("taking {spot} out leaves {out} instances out; the limit is {limit}"),
             ));
         }
         Ok(())
@@ -112,7 +111,7 @@ impl Batches {
     /// A change has ended.
     pub(crate) fn ends(&mut self, world: &World, front: Spot) -> Verdict {
         self.exempt.remove(&(front.host, front.service));
-        self.look(world, front);
+        self.update(world, front);
         let releases: BTreeSet<_> =
             world.instances(front).filter_map(|one| Some(&world.keeper(one).process()?.release)).collect();
         if releases.len() > 1 {

@@ -1,5 +1,5 @@
-//! Hosts stop for a downtime only if the push or the policy asks for it. Nothing runs during its migration, and without `[schema]` only
-//! an operator brings old code back.
+//! Hosts stop for a downtime only if the push or the policy asks for it. Nothing runs during its migration, and without
+//! `[schema]` only an operator brings old code back.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +104,8 @@ impl Downtime {
                 continue;
             };
             let asked = self.asked.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
-            // A joint push stops nothing while it is queued. Until then, another service's policy does not bind this one.
+            // A joint push stops nothing while it is queued. Until then, another service's policy does not bind this
+            // one.
             let is_queued = services.values().any(|other| other.next == Some(active.id));
             let must_be_down =
                 asked.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);

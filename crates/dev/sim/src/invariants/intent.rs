@@ -1,4 +1,5 @@
-//! A rollout begins only because a caller asked for it: not from a state that the caller never saw, and not twice for one pointer.
+//! A rollout begins only because a caller asked for it: not from a state that the caller never saw, and not twice for
+//! one pointer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,23 +11,24 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     for (name, service) in &after.services {
         for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
             let id = rollout.id;
-            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is no duplicate.
+            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is no
+            // duplicate.
             let is_deferred = || {
                 service.rollouts.keys().any(|new| new.0 == after.revision.0)
                     || before.services == after.services
             };
             let mut grants = after.declaring(name).filter_map(|(_, here)| applied.new_change(here));
-            let mut must_be_through = grants.any(|change| change.purpose == Purpose::Rollout(id));
+            let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
-                must_be_through &= other != name;
+                must_have_rolled &= other != name;
                 let problem = match after.services[other].rollouts.get(&id) {
                     None if service.active == Some(id) => "has no such rollout",
                     Some(it)
-                        if must_be_through
-                            && !is_through(it)
+                        if must_have_rolled
+                            && !has_rolled(it)
                             && !world.excuses(Exception::UrgentOrder, is_urgent(world, rollout)) =>
                     {
-                        "comes first and is not through"
+                        "comes first and has not finished"
                     }
                     Some(it) if has_completed(rollout) && !has_completed(it) => "has not completed",
                     Some(it)
@@ -46,7 +47,7 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     Ok(())
 }
 
-fn is_through(rollout: &Rollout) -> bool {
+fn has_rolled(rollout: &Rollout) -> bool {
     rollout.phase == RolloutPhase::Rolling
         && !rollout.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }

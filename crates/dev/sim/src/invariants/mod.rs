@@ -1,6 +1,5 @@
-//! The promises, one file each. They look at what is true in the simulated world, not at what the machines believe, wherever the two can differ.
-//!
-//! Absent on purpose: any influence on what happens.
+//! Checks of the promises, one per file. They use the real state of the simulated world wherever it can differ from
+//! the machines' view, and never influence the run.
 
 mod backup;
 mod batches;
@@ -43,7 +42,7 @@ use crate::{
     world::{Leader, Spot, World, jobs::JobProcess},
 };
 
-/// What an invariant says: nothing, or which promise was broken and how.
+/// The result of a check. An error has the violated promise and a description.
 pub(crate) type Verdict = Result<(), (&'static str, String)>;
 
 /// A log entry that was just applied.
@@ -63,7 +62,7 @@ impl Applied<'_> {
     }
 
     /// The release whose quarantine an operator has asked to lift, directly or by passing over its failed migration.
-    fn pardoned(&self) -> Option<&ReleaseId> {
+    fn unquarantined(&self) -> Option<&ReleaseId> {
         match self.request()? {
             Request::ReleaseQuarantine { release }
             | Request::RetryMigration { release }
@@ -97,12 +96,8 @@ impl Applied<'_> {
 
     /// The migration lock that this entry has granted.
     pub(crate) fn new_lock(&self, service: &ServiceName) -> Option<&MigrationLock> {
-        self.after
-            .services
-            .get(service)?
-            .migration_lock
-            .as_ref()
-            .filter(|lock| lock.fence.revision == self.after.revision)
+        let lock = self.after.services.get(service)?.migration_lock.as_ref();
+        lock.filter(|lock| lock.fence.revision == self.after.revision)
     }
 
     /// The change that this entry has granted.
@@ -111,7 +106,7 @@ impl Applied<'_> {
     }
 }
 
-/// All of them, with what they remember.
+/// The state of all checks.
 pub(crate) struct Invariants {
     pub(crate) batches: batches::Batches,
     intent: intent::Intent,
@@ -192,7 +187,7 @@ impl Invariants {
         self.capacity.disturbs(world, &self.overridden, spot)
     }
 
-    /// A process is about to be told to stop.
+    /// A process is about to be stopped.
     pub(crate) fn stops(&mut self, world: &World, spot: Spot) -> Verdict {
         p08_outlives::stops(world, spot)?;
         p04_order::stops(world, spot)?;
@@ -235,7 +230,7 @@ impl Invariants {
         task: Task,
     ) -> Verdict {
         self.migrate_once.starts(world, spot, release, fence, task)?;
-        p23_secrets::has_them(world, spot.host, spot.service, release)?;
+        p23_secrets::check_present(world, spot.host, spot.service, release)?;
         self.backups.starts(world, spot, release, task)?;
         self.floor.task_starts(release, fence, task);
         self.downtime.task_starts(fence);
@@ -259,12 +254,12 @@ impl Invariants {
 
     /// A job's process is about to start.
     pub(crate) fn job_starts(&self, world: &World, process: &JobProcess) -> Verdict {
-        p23_secrets::has_them(world, process.host, process.service, &process.run.release)?;
+        p23_secrets::check_present(world, process.host, process.service, &process.run.release)?;
         self.jobs.starts(world, process)?;
         self.jobs.runs(world, (&self.floor, &self.downtime), process, None)
     }
 
-    /// A change has ended on a host, which has just written it down.
+    /// A host has just stored the end of a change.
     pub(crate) fn ends(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
         let front = world.front(host, service);
         world
@@ -286,7 +281,7 @@ impl Invariants {
         p08_outlives::serves_again(world, host)
     }
 
-    /// All is over.
+    /// The run has settled.
     pub(crate) fn settled(&mut self, world: &World) -> Verdict {
         p13_no_gap::settled(world)?;
         p11_acknowledged::settled(world)

@@ -1,4 +1,5 @@
-//! Hosts whose slot an operator broke. He answers for them, until the fleet knows again what is true of them.
+//! Tracks operator overrides. After a slot is broken, the operator is responsible for its host until the fleet's
+//! record is accurate again.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,6 @@ use crate::{
     world::{Spot, World},
 };
 
-/// What operators answer for.
 #[derive(Default)]
 pub(crate) struct Overridden {
     hosts: BTreeSet<(ServiceNo, HostNo)>,
@@ -21,7 +21,7 @@ pub(crate) struct Overridden {
     hidden: BTreeSet<(ServiceNo, HostNo)>,
     /// All hosts whose slot was ever broken.
     broken: BTreeSet<(ServiceNo, HostNo)>,
-    /// Releases that one said may be used again.
+    /// Releases whose quarantine an operator has lifted.
     released: BTreeSet<(ServiceNo, ReleaseId)>,
 }
 
@@ -55,7 +55,7 @@ impl Overridden {
             self.hosts.insert((service, host));
             self.broken.insert((service, host));
         }
-        if let Some(release) = applied.pardoned() {
+        if let Some(release) = applied.unquarantined() {
             let was_quarantined = |name| {
                 applied.before.services.get(name).is_some_and(|it| it.quarantine.contains_key(release))
             };
@@ -72,7 +72,7 @@ impl Overridden {
     }
 }
 
-/// Whose slot was broken.
+/// The service and host whose slot this entry has broken.
 fn broken<'a>(applied: &'a Applied<'_>) -> Option<(&'a ServiceName, &'a HostId)> {
     let Act::Ask { service, request, .. } = applied.act else { return None };
     match (request, applied.reply) {
@@ -83,13 +83,13 @@ fn broken<'a>(applied: &'a Applied<'_>) -> Option<(&'a ServiceName, &'a HostId)>
     }
 }
 
-/// Whether the fleet believes of the host what is so.
+/// Whether the fleet's record of the host matches its ledger.
 fn is_known(world: &World, applied: &Applied<'_>, service: ServiceNo, host: HostNo) -> bool {
     let record = applied.after.hosts.get(&world.hosts[host].name);
-    let believed = record.and_then(|record| record.services.get(&world.services[service]));
+    let recorded = record.and_then(|record| record.services.get(&world.services[service]));
     let ledger = &world.hosts[host].disks[service].ledger;
-    believed.is_some_and(|believed| {
-        let changes = believed.change.as_ref().map(|change| change.fence);
-        changes == ledger.change.as_ref().map(|change| change.fence) && believed.current == ledger.serving
+    recorded.is_some_and(|recorded| {
+        let changes = recorded.change.as_ref().map(|change| change.fence);
+        changes == ledger.change.as_ref().map(|change| change.fence) && recorded.current == ledger.serving
     })
 }

@@ -1,7 +1,8 @@
-//! P1 capacity: no act of ours takes a host of a service out while more than `max_unavailable` of its hosts would then be out.
+//! P1 capacity: deployinator never takes a host out if more than `max_unavailable` hosts would then be out.
 //!
-//! Twice: at every grant and every leave to begin, as the fleet machine counts; and in truth, whenever a host that serves is disturbed, over the
-//! hosts that are out because of us. The exceptions are `stop`, during which hosts only leave, and the grants that stop hosts for a downtime.
+//! The fleet's records are checked at every grant and every permission to begin. The real state is checked whenever a
+//! serving host is disrupted, counting only the hosts that deployinator took out. The exceptions are `stop`, during
+//! which hosts only leave, and the grants that stop hosts for a downtime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,17 +20,17 @@ use crate::{
     world::{Spot, World},
 };
 
-/// What it remembers.
 pub(crate) struct Capacity {
-    /// Hosts that were taken out of service by us and are not done, for each service.
+    /// For each service, the hosts that an unfinished change has taken out.
     taken: Vec<BTreeMap<HostNo, Fence>>,
-    /// The largest budget that counted since somebody was taken out.
+    /// The largest budget that has applied since a host was taken out.
     budget: Vec<u32>,
-    /// Hosts that were known to be out when they got leave to go: that takes none of the budget, even when they are back before they go.
+    /// Hosts that were recorded as out when they were allowed to begin. They need no budget, even if they recover.
     known_out: BTreeSet<(ServiceNo, HostNo)>,
     /// Changes that were under way while their service was stopped.
     stopped: BTreeSet<(ServiceNo, Fence)>,
-    /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include` cannot undo that.
+    /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include`
+    /// cannot undo that.
     excluded: BTreeSet<(ServiceNo, HostNo, Fence)>,
     /// Changes that were granted without budget.
     together: BTreeSet<(ServiceNo, HostNo, Fence)>,
@@ -63,23 +64,21 @@ impl Capacity {
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
                     .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-                stays_stopped(world, outages, applied.after, name, service).map_err(|text| ("P1", text))?;
+                check_stopped(world, outages, applied.after, name, service).map_err(|text| ("P1", text))?;
                 continue;
             }
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
-            let stops = applied
-                .after
-                .declaring(name)
-                .filter_map(|(_, here)| applied.new_change(here))
-                .filter(|it| has_downtime && is_stop(service, it));
+            let granted = applied.after.declaring(name).filter_map(|(_, here)| applied.new_change(here));
+            let stops = granted.filter(|change| has_downtime && is_stop(service, change));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-            as_counted(world, outages, applied.before, applied.after, name, service)
+            check_records(world, outages, applied.before, applied.after, name, service)
                 .map_err(|text| ("P1", text))?;
         }
         Ok(())
     }
 
-    /// A lower limit counts once those that began under the higher one are done. A change may begin long before it disturbs anything.
+    /// A lower limit applies once the changes begun under the higher one have ended. A change may begin long before it
+    /// disrupts anything.
     fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceNo) {
         let limit = limit(fleet, name);
         let mut changes = fleet.declaring(name).filter_map(|(_, here)| here.change.as_ref());
@@ -117,13 +116,13 @@ impl Capacity {
     fn note_known_out(&mut self, world: &World, applied: &Applied<'_>, name: &ServiceName) {
         let Some(service) = world.service_number(name) else { return };
         for (host, here) in applied.after.declaring(name) {
-            let then = applied.before.hosts.get(host).and_then(|record| record.services.get(name));
-            let (Some(host), Some(then)) = (world.number(host), then) else { continue };
+            let previous = applied.before.hosts.get(host).and_then(|record| record.services.get(name));
+            let (Some(host), Some(previous)) = (world.number(host), previous) else { continue };
             let phase = |here: &HostService| here.change.as_ref().map(|change| change.phase);
-            if phase(here) == phase(then) {
+            if phase(here) == phase(previous) {
                 continue;
             }
-            if phase(then) == Some(PhaseKind::Granted) && then.availability == Availability::Out {
+            if phase(previous) == Some(PhaseKind::Granted) && previous.availability == Availability::Out {
                 self.known_out.insert((service, host));
             } else if phase(here).is_none() {
                 self.known_out.remove(&(service, host));
@@ -138,7 +137,7 @@ impl Capacity {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
             record
                 .and_then(|record| record.services.get(&world.services[service]))
-                .is_some_and(|here| sums(here))
+                .is_some_and(|here| is_counted(here))
         };
         let change =
             |host: HostNo| world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence);
@@ -170,9 +169,9 @@ impl Capacity {
         let others = self.taken[service].keys().filter(|other| !overridden.contains(service, **other));
         let out = 1 + u32::try_from(others.count()).unwrap_or(u32::MAX);
         let budget = self.budget[service];
-        if budget < out {
+        if out > budget {
             let text =
-                format!("h{host} is taken out of service, and {out} are out because of us then, of {budget}");
+                format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
             return Err(("P1", text));
         }
         self.taken[service].insert(host, fence);
@@ -180,8 +179,8 @@ impl Capacity {
     }
 }
 
-/// Whether it is part of the sum, and whether the sum takes it as out: in words of the promise, not of the fleet machine.
-fn sums(here: &HostService) -> bool {
+/// Whether the host counts toward capacity. Like `is_out`, this restates the promise independently of `model`.
+fn is_counted(here: &HostService) -> bool {
     here.counted && here.excluded.is_none()
 }
 
@@ -189,7 +188,7 @@ fn sums(here: &HostService) -> bool {
 fn limit(fleet: &Fleet, name: &ServiceName) -> u32 {
     let policy = &fleet.services[name].policy;
     let Some(percent) = policy.max_unavailable_percent else { return policy.max_unavailable.get() };
-    let hosts: u32 = fleet.declaring(name).map(|(_, here)| u32::from(sums(here))).sum();
+    let hosts: u32 = fleet.declaring(name).map(|(_, here)| u32::from(is_counted(here))).sum();
     (hosts * percent / 100).max(1)
 }
 
@@ -197,7 +196,7 @@ fn is_out(here: &HostService) -> bool {
     here.availability != Availability::In || here.change.is_some()
 }
 
-fn stays_stopped(
+fn check_stopped(
     world: &World,
     outages: &Outages,
     fleet: &Fleet,
@@ -224,7 +223,7 @@ fn stays_stopped(
     }
 }
 
-fn as_counted(
+fn check_records(
     world: &World,
     outages: &Outages,
     before: &Fleet,
@@ -233,9 +232,9 @@ fn as_counted(
     service: &Service,
 ) -> Result<(), String> {
     for (host, here) in after.declaring(name) {
-        let then = before.hosts.get(host).and_then(|record| record.services.get(name));
-        let change = then.and_then(|then| then.change.as_ref());
-        let availability = then.map_or(Availability::Out, |then| then.availability);
+        let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
+        let change = previous.and_then(|previous| previous.change.as_ref());
+        let availability = previous.map_or(Availability::Out, |previous| previous.availability);
         if here.change.as_ref().is_some_and(|change| {
             is_stop(service, change) || (change.pace.together && !change.order.replaces())
         }) {
@@ -246,16 +245,16 @@ fn as_counted(
         {
             // A takeover adds no slot, and takes no further host out. P5 checks that the host was really stuck.
             if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
-                within(after, name, here, availability, host.as_str())?;
-                slots(world, outages, after, name, here, granted.purpose, host.as_str())?;
+                check_budget(after, name, here, availability, host.as_str())?;
+                check_slots(world, outages, after, name, here, granted.purpose, host.as_str())?;
             }
         }
         let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
-            within(after, name, here, availability, host.as_str())?;
+            check_budget(after, name, here, availability, host.as_str())?;
         }
-        let nothing = here.current.is_none() && service.last_completed().is_none();
-        if then.is_some_and(|then| then.counted) && !here.counted && !nothing {
+        let has_no_release = here.current.is_none() && service.last_completed().is_none();
+        if previous.is_some_and(|previous| previous.counted) && !here.counted && !has_no_release {
             return Err(format!("{host} no longer counts"));
         }
     }
@@ -263,22 +262,22 @@ fn as_counted(
 }
 
 /// A host that may be in service is taken out only while the policy has room for it.
-fn within(
+fn check_budget(
     fleet: &Fleet,
     name: &ServiceName,
     here: &HostService,
     availability: Availability,
     host: &str,
 ) -> Result<(), String> {
-    let out = fleet.declaring(name).filter(|(_, here)| sums(here) && is_out(here)).count();
+    let out = fleet.declaring(name).filter(|(_, here)| is_counted(here) && is_out(here)).count();
     let limit = limit(fleet, name) as usize;
-    if sums(here) && availability != Availability::Out && limit < out {
-        return Err(format!("{host} gets leave to go, and {out} are out then, of {limit}"));
+    if is_counted(here) && availability != Availability::Out && out > limit {
+        return Err(format!("{host} may begin, which leaves {out} hosts out; the limit is {limit}"));
     }
     Ok(())
 }
 
-fn slots(
+fn check_slots(
     world: &World,
     outages: &Outages,
     fleet: &Fleet,
@@ -294,13 +293,13 @@ fn slots(
     let was_stopped = (here.availability == Availability::Out || here.current.is_none())
         && recent.any(|it| (it.downtime.requested || it.downtime.stopped) && outages.has_downtime(it));
     let policy = &service.policy;
-    let back = service.active().is_some_and(|active| {
+    let is_rollback = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && purpose == Purpose::Rollout(active.id)
     });
-    let limit = limit(fleet, name).max(if back { policy.rollback_parallel.get() } else { 0 });
-    let taken = fleet.declaring(name).filter(|(_, here)| sums(here) && here.change.is_some()).count();
-    if sums(here) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
+    let limit = limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
+    let taken = fleet.declaring(name).filter(|(_, here)| is_counted(here) && here.change.is_some()).count();
+    if is_counted(here) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

@@ -1,41 +1,40 @@
-//! P2 migrate once: never two at once, and once for each release (or once on each host), unless an operator says again.
+//! P2 migrate once: migrations never overlap, and run once per release (or per host) unless an operator retries.
 //! A contract starts once for each generation. Both count for each database, which is named by its first service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, Release, ReleaseId, Revision,
-    fleet::{Act, Lock, Reply, Request, Task, Verdict as Word},
+    fleet::{Act, Lock, Reply, Request, Task, Verdict as Resolution},
     policy::MigratePer,
 };
 
 use super::{Applied, Verdict};
 use crate::{
     HostNo, ServiceNo,
-    scenario::Traits,
+    scenario::ReleaseSpec,
     world::{Spot, World},
 };
 
-/// A migration that counts by itself: of a release, on a host where it is run on each.
+/// Identifies a migration. The host is set for per-host migrations.
 type Key = (ServiceNo, ReleaseId, Option<HostNo>);
 
-/// What it remembers.
 #[derive(Default)]
 pub(crate) struct MigrateOnce {
     starts: BTreeMap<Key, u32>,
-    /// How often an operator has said that it may be started again.
-    again: BTreeMap<(ServiceNo, ReleaseId), u32>,
-    /// Grants of the migration lock that an operator broke: he answers for what runs under them.
+    /// The number of retries that an operator has allowed.
+    allowed_retries: BTreeMap<(ServiceNo, ReleaseId), u32>,
+    /// Migration locks that an operator broke. The operator is responsible for programs that run under them.
     broken: BTreeSet<(ServiceNo, Fence)>,
-    /// What has really succeeded, and what an operator says has.
-    well: BTreeSet<Key>,
-    said: BTreeSet<(ServiceNo, ReleaseId)>,
+    /// Migrations that have really succeeded.
+    successes: BTreeSet<Key>,
+    resolved_as_succeeded: BTreeSet<(ServiceNo, ReleaseId)>,
     /// Migrations that a restore has undone.
     undone: BTreeSet<ReleaseId>,
     /// The grant under which the contract of each generation last started.
     contracts: BTreeMap<u32, Fence>,
     /// When an operator allowed the contract of a generation again.
-    contract_again: Vec<(u32, Revision)>,
+    contract_retries: Vec<(u32, Revision)>,
 }
 
 impl MigrateOnce {
@@ -46,8 +45,8 @@ impl MigrateOnce {
             return Ok(());
         };
         let database = world.scenario.sharing(service).start;
-        if let Some(Request::ResolveMigration { release, verdict: Word::Retry }) = applied.request() {
-            self.contract_again
+        if let Some(Request::ResolveMigration { release, verdict: Resolution::Retry }) = applied.request() {
+            self.contract_retries
                 .push((world.traits(service, release).release().generation(), applied.after.revision));
         }
         match request {
@@ -55,26 +54,26 @@ impl MigrateOnce {
                 self.contracts.retain(|generation, _| world.storage.data.contracted.contains(generation));
             }
             Request::SetSchema { generation, undo, keep_migrations } if applied.request().is_some() => {
-                let releases = world.scenario.service(service).releases.iter().map(Traits::release);
+                let releases = world.scenario.service(service).releases.iter().map(ReleaseSpec::release);
                 for release in releases {
                     let is_later = *generation < release.generation();
                     if is_later {
-                        self.contract_again.push((release.generation(), applied.after.revision));
+                        self.contract_retries.push((release.generation(), applied.after.revision));
                     }
                     if is_later && !keep_migrations || undo.contains(&release.id) {
-                        *self.again.entry((database, release.id.clone())).or_default() += 1;
+                        *self.allowed_retries.entry((database, release.id.clone())).or_default() += 1;
                         self.undone.insert(release.id);
                     }
                 }
             }
-            Request::ResolveMigration { release, verdict: Word::Retry }
+            Request::ResolveMigration { release, verdict: Resolution::Retry }
             | Request::ReleaseQuarantine { release }
             | Request::RetryMigration { release } => {
-                // Both leave to start again all that is not known to have succeeded.
-                *self.again.entry((database, release.clone())).or_default() += 1;
+                // Each allows a retry of any migration that is not known to have succeeded.
+                *self.allowed_retries.entry((database, release.clone())).or_default() += 1;
             }
-            Request::ResolveMigration { release, verdict: Word::Succeeded } => {
-                self.said.insert((database, release.clone()));
+            Request::ResolveMigration { release, verdict: Resolution::Succeeded } => {
+                self.resolved_as_succeeded.insert((database, release.clone()));
             }
             Request::BreakMigrationLock | Request::BreakGrant { lock: Lock::Migration, .. } => {
                 let before = applied.before.services.get(&world.services[service]);
@@ -122,7 +121,7 @@ impl MigrateOnce {
             && let Some(last) = self.contracts.insert(release.generation(), fence)
         {
             let between = last.min(fence).revision..last.max(fence).revision;
-            if !self.contract_again.iter().any(|(of, at)| *of == release.generation() && between.contains(at))
+            if !self.contract_retries.iter().any(|(of, at)| *of == release.generation() && between.contains(at))
             {
                 return Err((
                     "P2",
@@ -136,15 +135,12 @@ impl MigrateOnce {
         let key = Self::key(world, host, service, &release.id);
         let starts = self.starts.entry(key).or_default();
         *starts += 1;
-        let may = 1 + self
-            .again
-            .get(&(world.scenario.sharing(service).start, release.id.clone()))
-            .copied()
-            .unwrap_or_default();
-        if may < *starts {
+        let database = world.scenario.sharing(service).start;
+        let retries = self.allowed_retries.get(&(database, release.id.clone())).copied().unwrap_or_default();
+        if *starts > 1 + retries {
             return Err((
                 "P2",
-                format!("h{host} starts the migration of {} for the {starts}. time", release.id),
+                format!("h{host} starts the migration of {}, which has now started {starts} times", release.id),
             ));
         }
         Ok(())
@@ -153,28 +149,28 @@ impl MigrateOnce {
     /// A migration has really succeeded.
     pub(crate) fn succeeded(&mut self, world: &World, spot: Spot, release: &ReleaseId) {
         let database = world.scenario.sharing(spot.service).start;
-        self.well.extend([None, Some(spot.host)].map(|host| (database, release.clone(), host)));
+        self.successes.extend([None, Some(spot.host)].map(|host| (database, release.clone(), host)));
     }
 
     pub(crate) fn was_undone(&self, release: &ReleaseId) -> bool {
         self.undone.contains(release)
     }
 
-    /// The machine is another one, on which nothing was ever run.
-    pub(crate) fn built_anew(&mut self, host: HostNo) {
+    /// Forgets the migrations of a host that was rebuilt.
+    pub(crate) fn forget_host(&mut self, host: HostNo) {
         self.starts.retain(|(_, _, of), _| *of != Some(host));
-        self.well.retain(|(_, _, of)| *of != Some(host));
+        self.successes.retain(|(_, _, of)| *of != Some(host));
     }
 
-    /// Whether it has really succeeded, or somebody answers for that.
-    pub(crate) fn is_well(
+    /// Whether the migration has really succeeded, or an operator has resolved it as succeeded.
+    pub(crate) fn has_succeeded(
         &self,
         world: &World,
         host: HostNo,
         service: ServiceNo,
         release: &ReleaseId,
     ) -> bool {
-        self.said.contains(&(world.scenario.sharing(service).start, release.clone()))
-            || self.well.contains(&Self::key(world, host, service, release))
+        self.resolved_as_succeeded.contains(&(world.scenario.sharing(service).start, release.clone()))
+            || self.successes.contains(&Self::key(world, host, service, release))
     }
 }

@@ -1,4 +1,4 @@
-//! P3 gate: no host starts a release whose migration is not recorded as succeeded or not needed; and what is recorded is true.
+//! P3 gate: a host starts a release only if its migration is recorded as succeeded or not needed, and that is true.
 
 use model::Release;
 
@@ -24,10 +24,10 @@ pub(crate) fn starts(
         let state = state.map_or_else(|| "not known".to_owned(), |state| state.to_string());
         return Err(("P3", format!("h{host} starts {}, and its migration is {state}", release.id)));
     }
-    if !migrations.is_well(world, host, service, &release.id) {
+    if !migrations.has_succeeded(world, host, service, &release.id) {
         return Err((
             "P3",
-            format!("h{host} starts {}, and its migration never succeeded in truth", release.id),
+            format!("h{host} starts {}, and its migration never really succeeded", release.id),
         ));
     }
     Ok(())

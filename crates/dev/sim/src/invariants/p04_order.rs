@@ -1,5 +1,5 @@
-//! P4 order on the host: leave and drain before stop; probe before join; in service and soaked before the slot passes on. It is what the users
-//! see: as long as a balancer sends requests to a host, or has sent some that are not answered, its process is not stopped by us.
+//! P4 order on the host: leave and drain before stopping, probe before joining, and soak before releasing the slot.
+//! A process is never stopped while the balancer sends it requests, or has any in flight.
 
 use model::{
     Fence,
@@ -14,12 +14,12 @@ use crate::{
     world::{Spot, World},
 };
 
-/// A process is about to be told to stop.
+/// A process is about to be stopped.
 pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
     if !world.scenario.service(spot.service).headful {
         return Ok(());
     }
-    // What was started after the host had left never got a request.
+    // A process that started after the host had left never got a request.
     let left = world.target(spot).left;
     let idle = world.keeper(spot).process().is_none_or(|process| left < process.started);
     match world.standing(spot) {
@@ -32,22 +32,22 @@ pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
 /// A host is about to be registered.
 pub(crate) fn joins(world: &World, spot: Spot) -> Verdict {
     let change = world.ledger(spot).change.as_ref();
-    // What was never stopped joins again as it is.
+    // An aborted change never stopped the process, so it rejoins without a probe.
     if change.is_some_and(|change| matches!(change.phase, Phase::Aborting { .. })) {
         return Ok(());
     }
     let process = world.keeper(spot).process();
     let probed = !world.scenario.service(spot.service).probe
         || process.is_some_and(|process| process.healthy_since.is_some());
-    // One that is gone by now was seen to run before.
+    // If the process has exited by now, the agent saw it running earlier.
     if process.is_some() && !probed {
         return Err(("P4", format!("{spot} joins the balancer before its process was ever healthy")));
     }
     Ok(())
 }
 
-/// A change has ended on a host, as it has just written down: where it came through, it has been in service for as long as it must. It may
-/// tell of it much later.
+/// A host has just stored the end of a change, which it may report much later. After a successful change, it must have
+/// been in service for the whole soak.
 pub(crate) fn ends(
     world: &World,
     spot: Spot,
@@ -71,9 +71,9 @@ pub(crate) fn ends(
     let soak = ms(soaks.required(world, spot, fence, shortest, serving)) * 9 / 10;
     let balancer = &world.balancers[spot.service];
     let target = world.target(spot);
-    // Asked at the end of the soak, the balancer still told of the time before the host had left: nobody could know better.
-    let told_of = world.at.saturating_sub(balancer.stale + 2 * world.scenario.noise.call);
-    if balancer.stale > 0 && told_of <= target.left {
+    // The balancer's answer at the end of the soak predated the drain, which the host could not know.
+    let answer_time = world.at.saturating_sub(balancer.stale + 2 * world.scenario.noise.call);
+    if balancer.stale > 0 && answer_time <= target.left {
         return Ok(());
     }
     let first = target.first_in_service;
@@ -82,7 +82,7 @@ pub(crate) fn ends(
     let has_lost_slot = overridden.was_broken(spot) && has_served(ms(shortest) * 9 / 10);
     if !has_served(soak) && !world.excuses(Exception::SoakAfterBrokenSlot, has_lost_slot) {
         let since = first.map_or_else(|| "never".to_owned(), |first| format!("for {} ms", world.at - first));
-        let text = format!("{spot} gives its slot back, and was in service {since} of {soak} ms");
+        let text = format!("{spot} releases its slot, and was in service {since} of {soak} ms");
         return Err(("P4", text));
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! P5 evidence, not time, frees a lock: a slot or the migration lock is given back by its holder, or by one of three kinds of evidence.
+//! P5: locks never expire. A slot or the migration lock is freed only by its holder, or by one of three kinds of
+//! evidence.
 
 use model::{
     Fence, HostId,
@@ -10,12 +11,12 @@ use crate::{coverage::Exception, world::World};
 
 pub(crate) fn applied(world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
-    // What comes twice changes nothing.
+    // A duplicate changes nothing.
     if let Act::Depart { host, evidence } = act
         && before.hosts.get(host) != after.hosts.get(host)
-        && !is_so(world, before, host, evidence)
+        && !is_valid_evidence(world, before, host, evidence)
     {
-        return Err(("P5", format!("{host} departs as {evidence:?}, and is there")));
+        return Err(("P5", format!("{host} departs as {evidence:?}, but still exists")));
     }
     for (name, service) in &before.services {
         for (host, here) in before.declaring(name) {
@@ -69,10 +70,10 @@ fn is_taken_over(
 }
 
 /// Whether the evidence is true.
-fn is_so(world: &World, before: &Fleet, host: &HostId, evidence: &Evidence) -> bool {
+fn is_valid_evidence(world: &World, before: &Fleet, host: &HostId, evidence: &Evidence) -> bool {
     let Some(here) = world.number(host).map(|host| &world.hosts[host]) else { return false };
     let removed = matches!(evidence, Evidence::Removed(_));
-    // Or another machine has its name now.
+    // A removal is also valid if another machine has taken the name.
     let known = before.hosts.get(host).map(|known| &known.state);
     here.terminated && here.removed == removed || removed && known != Some(&here.state)
 }
@@ -93,7 +94,7 @@ fn stops(act: &Act, host: &HostId) -> bool {
 
 fn frees(act: &Act, host: &HostId, of: Fence) -> bool {
     match act {
-        Act::Report { host: reporter, report, .. } => reporter == host && gives_back(report) == Some(of),
+        Act::Report { host: reporter, report, .. } => reporter == host && released_fence(report) == Some(of),
         Act::Depart { host: gone, .. } => gone == host,
         Act::Ask { request: Request::BreakSlot { host: broken }, .. } => broken == host,
         Act::Ask { request: Request::BreakGrant { lock: Lock::SlotOf(broken), fence }, .. } => {
@@ -103,8 +104,8 @@ fn frees(act: &Act, host: &HostId, of: Fence) -> bool {
     }
 }
 
-/// The grant that a report says is over.
-fn gives_back(report: &Report) -> Option<Fence> {
+/// The grant that a report releases.
+fn released_fence(report: &Report) -> Option<Fence> {
     match report {
         Report::Changed { fence }
         | Report::HandedOff { fence, .. }

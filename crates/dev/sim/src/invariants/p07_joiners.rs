@@ -1,12 +1,13 @@
-//! P7 joiners converge on the last completed release, or the new one once its canary wave has soaked; never on a failed or unproven one.
+//! P7 joiners converge on the last completed release, or the new one once its canary wave has soaked; never on a failed
+//! or unproven one.
 
 use model::fleet::{Fleet, Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
 use super::{Applied, Verdict, downtime::is_stop};
 use crate::{coverage::Exception, world::World};
 
-/// Whether a canary wave has soaked; or nobody who was there at the push is left.
-fn may_take(rollout: &Rollout) -> bool {
+/// Whether a canary wave has soaked, or none of the rollout's original hosts is left.
+fn accepts_joiners(rollout: &Rollout) -> bool {
     let changed = rollout.parts.values().any(|part| part.state == PartState::Changed);
     let soaked = rollout.waves > 1 || rollout.waves == 1 && rollout.wave_soaked;
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
@@ -15,15 +16,15 @@ fn may_take(rollout: &Rollout) -> bool {
 pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, .. } = applied;
     for (name, service) in &after.services {
-        let then = before.services.get(name);
+        let previous = before.services.get(name);
         let last = service.last_completed();
-        if last != then.and_then(|then| then.last_completed()) {
+        if last != previous.and_then(|previous| previous.last_completed()) {
             let proven = service.rollouts.values().rev().find(|rollout| {
                 rollout.outcome() == Some(&Outcome::Completed) && rollout.target.as_ref() == last
             });
             // A stopped service only stores new secrets, for its next start.
-            let is_stored = then.is_some_and(|then| {
-                then.stopped.is_some() && then.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
+            let is_stored = previous.is_some_and(|previous| {
+                previous.stopped.is_some() && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
             });
             if !proven.is_some_and(|rollout| rollout.is_proven())
                 && !world.excuses(Exception::SecretsWhileStopped, is_stored)
@@ -47,7 +48,7 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             }
         }
         if let Some(now) = service.active()
-            && let Some(was) = then.and_then(|then| then.rollouts.get(&now.id))
+            && let Some(was) = previous.and_then(|previous| previous.rollouts.get(&now.id))
         {
             joins_in_time(world, before, was, now)?;
         }
@@ -79,7 +80,7 @@ fn joins_in_time(world: &World, before: &Fleet, was: &Rollout, now: &Rollout) ->
     };
     // Hosts that are present when staging begins take part, and later ones wait. The target of a rollback is proven.
     let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
-    let mut early = now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !may_take(was));
+    let mut early = now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !accepts_joiners(was));
     if let Some(joiner) = early.find(|host| {
         !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
             && !world.excuses(Exception::StuckCanary, is_stuck(*host))

@@ -1,4 +1,4 @@
-//! P9 nothing is touched before all is staged, in truth: when a rollout leaves staging, every host that takes part has had the release.
+//! P9 staged first: when a rollout leaves staging, every participating host has really staged the release.
 
 use model::fleet::{PartState, RolloutPhase};
 
@@ -14,8 +14,8 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             && matches!(rollout.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
         let Some(target) = rollout.target.as_ref().filter(|_| staged) else { continue };
         for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
-            let Some(host) = world.number(host).filter(|host| world.is_meant(*host)) else { continue };
-            if !world.hosts[host].had[number].contains(&target.id) {
+            let Some(host) = world.number(host).filter(|host| world.is_recorded_machine(*host)) else { continue };
+            if !world.hosts[host].ever_staged[number].contains(&target.id) {
                 return Err((
                     "P9",
                     format!("{} leaves staging, and h{host} never had {}", rollout.id, target.id),

@@ -1,6 +1,9 @@
-//! P10 every wait has a deadline and a reason: a leader that plans nothing for a rollout under way says why it waits; nobody is called silent
-//! who was heard; no lock goes to a host that may be long dead, for which the others would wait without an end; and no deadline of a
-//! rollout passes early, or while it is paused.
+//! P10: every wait has a deadline and a reason.
+//!
+//! - A leader that plans nothing for an open rollout has a hold for it.
+//! - A host that was heard recently is never marked silent.
+//! - No lock goes to a host that may be long dead, which would block the others forever.
+//! - No deadline of a rollout expires early, or during a pause.
 
 use std::collections::BTreeMap;
 
@@ -17,49 +20,49 @@ use crate::{
     world::{Leader, SILENT_AFTER, World},
 };
 
-/// What it remembers.
 #[derive(Default)]
 pub(crate) struct Waits {
     staging: BTreeMap<(ServiceName, RolloutId), Stopwatch>,
     soaking: BTreeMap<(ServiceName, RolloutId, u32), Stopwatch>,
 }
 
-/// How long something has lasted in truth, without pauses.
+/// Measures true time, excluding pauses.
 #[derive(Clone, Copy)]
 struct Stopwatch {
-    lasted: At,
+    elapsed: At,
     since: At,
     paused: bool,
 }
 
 impl Stopwatch {
     fn new(at: At) -> Self {
-        Self { lasted: 0, since: at, paused: false }
+        Self { elapsed: 0, since: at, paused: false }
     }
 
-    fn look(&mut self, at: At, paused: bool) {
+    fn update(&mut self, at: At, paused: bool) {
         if !self.paused {
-            self.lasted += at - self.since;
+            self.elapsed += at - self.since;
         }
-        (self.since, self.paused) = (at, paused);
+        self.since = at;
+        self.paused = paused;
     }
 }
 
 pub(crate) fn planned(world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
     if leader.leads() {
-        silenced(world, leader)?;
+        check_silent_hosts(world, leader)?;
     }
-    given(leader)?;
+    check_grants(leader)?;
     if leader.is_busy() {
         return Ok(());
     }
     for (name, service) in &fleet.services {
         for rollout in [service.active(), service.next()].into_iter().flatten() {
-            let told = leader.holds.iter().any(|hold| hold.service == *name && is_about(hold, rollout));
-            if !told {
+            let has_hold = leader.holds.iter().any(|hold| hold.service == *name && is_about(hold, rollout));
+            if !has_hold {
                 return Err((
                     "P10",
-                    format!("{} of {name} is {}, and nobody says why", rollout.id, rollout.phase),
+                    format!("{} of {name} is {}, but has no hold", rollout.id, rollout.phase),
                 ));
             }
         }
@@ -67,7 +70,7 @@ pub(crate) fn planned(world: &World, leader: &Leader, fleet: &Fleet) -> Verdict 
     Ok(())
 }
 
-/// Whether a hold speaks of this rollout, or of no rollout and of nobody but its hosts.
+/// Whether a hold names this rollout, or names no rollout and no host outside it.
 fn is_about(hold: &Hold, rollout: &Rollout) -> bool {
     match (hold.rollout, hold.why.host()) {
         (Some(of), _) => of == rollout.id,
@@ -75,8 +78,8 @@ fn is_about(hold: &Hold, rollout: &Rollout) -> bool {
     }
 }
 
-/// Clocks run a little fast.
-fn nearly(length: std::time::Duration) -> At {
+/// Allows for clocks that run fast.
+fn lower_bound(length: std::time::Duration) -> At {
     ms(length) * 9 / 10
 }
 
@@ -86,7 +89,7 @@ impl Waits {
         for (name, service) in &applied.after.services {
             let Some(before) = applied.before.services.get(name) else { continue };
             for rollout in [service.active(), service.next()].into_iter().flatten() {
-                self.look(world, before, service, rollout)?;
+                self.update(world, before, service, rollout)?;
             }
         }
         for event in applied.after.events.iter().rev().take_while(|event| event.revision == revision) {
@@ -101,70 +104,70 @@ impl Waits {
                 let is_last = !rollout.parts.values().any(|it| it.state == PartState::Pending);
                 rollout.has_canary() && !(is_last && service.policy.alarms.is_empty())
             });
-            let lasted = self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut watch| {
-                watch.look(world.at, true);
-                watch.lasted
+            let elapsed = self.soaking.remove(&(name.clone(), id, *wave)).map_or(0, |mut stopwatch| {
+                stopwatch.update(world.at, true);
+                stopwatch.elapsed
             });
-            if canary && lasted < nearly(service.policy.wave_soak) && !changes_policy(world, name) {
-                return Err(("P10", format!("wave {wave} of {id} has soaked for {lasted} ms only")));
+            if canary && elapsed < lower_bound(service.policy.wave_soak) && !changes_policy(world, name) {
+                return Err(("P10", format!("wave {wave} of {id} has soaked for {elapsed} ms only")));
             }
         }
         Ok(())
     }
 
-    fn look(&mut self, world: &World, before: &Service, service: &Service, rollout: &Rollout) -> Verdict {
+    fn update(&mut self, world: &World, before: &Service, service: &Service, rollout: &Rollout) -> Verdict {
         let at = world.at;
         let paused = rollout.paused.is_some();
         let id = rollout.id;
-        let then = before.rollouts.get(&id).map(|then| &then.phase);
+        let previous = before.rollouts.get(&id).map(|previous| &previous.phase);
         if rollout.phase == RolloutPhase::Staging {
-            if then != Some(&RolloutPhase::Staging) {
+            if previous != Some(&RolloutPhase::Staging) {
                 self.staging.insert((rollout.service.clone(), id), Stopwatch::new(at));
             }
             self.staging
                 .entry((rollout.service.clone(), id))
                 .or_insert_with(|| Stopwatch::new(at))
-                .look(at, paused);
+                .update(at, paused);
         }
         let expired = matches!(
             &rollout.phase,
             RolloutPhase::Halted { during: Halting::Staging, why: Halt::NotStaged { .. } }
         );
         if expired
-            && then == Some(&RolloutPhase::Staging)
-            && let Some(mut watch) = self.staging.remove(&(rollout.service.clone(), id))
+            && previous == Some(&RolloutPhase::Staging)
+            && let Some(mut stopwatch) = self.staging.remove(&(rollout.service.clone(), id))
         {
-            watch.look(at, true);
-            if watch.lasted < nearly(service.policy.deadlines.stage)
+            stopwatch.update(at, true);
+            if stopwatch.elapsed < lower_bound(service.policy.deadlines.stage)
                 && !changes_policy(world, &rollout.service)
             {
-                return Err(("P10", format!("{id} is halted after {} ms of staging", watch.lasted)));
+                return Err(("P10", format!("{id} is halted after {} ms of staging", stopwatch.elapsed)));
             }
         }
         let wave = rollout.waves.saturating_sub(1);
         if rollout.phase == RolloutPhase::Rolling && !rollout.wave_soaked {
             if !wave_is_done(rollout) {
-                // Somebody came into it again: it soaks from its end on.
+                // A host has entered the wave again, so the soak restarts when it finishes.
                 self.soaking.remove(&(rollout.service.clone(), id, wave));
                 return Ok(());
             }
             self.soaking
                 .entry((rollout.service.clone(), id, wave))
                 .or_insert_with(|| Stopwatch::new(at))
-                .look(at, paused);
+                .update(at, paused);
         }
         Ok(())
     }
 }
 
-/// Whether every host of the present wave is through.
+/// Whether every host of the current wave has finished.
 fn wave_is_done(rollout: &Rollout) -> bool {
     let wave = rollout.waves.checked_sub(1);
     let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
     wave.is_some() && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
-/// Deadlines are those of the policy that counts when they pass.
+/// A deadline follows the policy in effect when it expires.
 fn changes_policy(world: &World, name: &ServiceName) -> bool {
     let of = world.service_number(name);
     world.scenario.items.iter().any(|(at, item)| {
@@ -172,8 +175,8 @@ fn changes_policy(world: &World, name: &ServiceName) -> bool {
     })
 }
 
-/// Who is given a lock has spoken to the leader that gives it.
-fn given(leader: &Leader) -> Verdict {
+/// A leader grants locks only to hosts that it has heard from.
+fn check_grants(leader: &Leader) -> Verdict {
     let planned = leader.todo().filter_map(|act| match act {
         Act::Plan { steps, .. } => Some(steps),
         _ => None,
@@ -195,13 +198,13 @@ fn given(leader: &Leader) -> Verdict {
     Ok(())
 }
 
-fn silenced(world: &World, leader: &Leader) -> Verdict {
+fn check_silent_hosts(world: &World, leader: &Leader) -> Verdict {
     for act in leader.todo() {
         let Act::Silent { host } = act else { continue };
         let heard = world.number(host).and_then(|host| world.hosts[host].heard);
-        if let Some(heard) = heard.filter(|heard| world.at < heard + nearly(SILENT_AFTER)) {
+        if let Some(heard) = heard.filter(|heard| world.at < heard + lower_bound(SILENT_AFTER)) {
             let ago = world.at - heard;
-            return Err(("P10", format!("{host} is called silent, and was heard {ago} ms ago")));
+            return Err(("P10", format!("{host} is marked silent, but was heard {ago} ms ago")));
         }
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! P12 the caller knows: what a rollout is said to have come to is what came of it.
+//! P12 the caller knows: a rollout's reported outcome matches the real state of its hosts.
 
 use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
 
 use super::{Applied, Verdict, overridden::Overridden};
-use crate::{ServiceNo, coverage::Exception, scenario::Ill, world::World};
+use crate::{ServiceNo, coverage::Exception, scenario::Defect, world::World};
 
 pub(crate) fn applied(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
     let revision = applied.after.revision;
@@ -18,14 +18,14 @@ pub(crate) fn applied(world: &World, overridden: &Overridden, applied: &Applied<
             continue;
         };
         let Some(rollout) = service.rollouts.get(&id) else { continue };
-        code(outcome)?;
-        truth(world, overridden, number, service, rollout, outcome)?;
+        check_exit_code(outcome)?;
+        check_outcome(world, overridden, number, service, rollout, outcome)?;
     }
     Ok(())
 }
 
 /// The table of exit codes.
-fn code(outcome: &Outcome) -> Verdict {
+fn check_exit_code(outcome: &Outcome) -> Verdict {
     let wanted = match outcome {
         Outcome::Completed => 0,
         Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack | Outcome::Aborted => 1,
@@ -38,17 +38,17 @@ fn code(outcome: &Outcome) -> Verdict {
     Err(("P12", format!("{} ends with {}", outcome.word(), outcome.exit_code())))
 }
 
-/// No host that takes part serves what was taken back.
-fn is_back(world: &World, overridden: &Overridden, number: ServiceNo, rollout: &Rollout) -> Verdict {
+/// No participating host still serves the release that was rolled back.
+fn check_rolled_back(world: &World, overridden: &Overridden, number: ServiceNo, rollout: &Rollout) -> Verdict {
     for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped) {
         let record =
             world.fleet.hosts.get(host).and_then(|record| record.services.get(&world.services[number]));
-        // Who waits to be parked leaves for another reason, as soon as there is a slot for it.
+        // A host that waits to be parked leaves anyway, as soon as it gets a slot.
         let counts = record.is_some_and(|here| {
             here.counts_toward_capacity() && here.parked.is_none() && here.availability == Availability::In
         });
         let place = world.number(host).filter(|place| counts && !overridden.contains(number, *place));
-        let place = place.filter(|place| world.is_meant(*place));
+        let place = place.filter(|place| world.is_recorded_machine(*place));
         let Some(place) = place else { continue };
         let ledger = &world.hosts[place].disks[number].ledger;
         if ledger.change.is_none() && ledger.serving == rollout.target && rollout.before != rollout.target {
@@ -61,14 +61,14 @@ fn is_back(world: &World, overridden: &Overridden, number: ServiceNo, rollout: &
     Ok(())
 }
 
-/// A release that is ill on every host shows it before it has soaked anywhere.
+/// A release that is faulty on every host fails before it has soaked anywhere.
 fn could_complete(world: &World, number: ServiceNo, rollout: &Rollout) -> Verdict {
     let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe) else {
         return Ok(());
     };
-    match world.traits(number, &target.id).ill {
-        Some((ill @ (Ill::Exits | Ill::NoExec | Ill::NeverHealthy), None)) => {
-            Err(("P12", format!("{} has completed, and its release is ill everywhere: {ill:?}", rollout.id)))
+    match world.traits(number, &target.id).defect {
+        Some((defect @ (Defect::Exits | Defect::NoExec | Defect::NeverHealthy), None)) => {
+            Err(("P12", format!("{} has completed, and its release is faulty on every host: {defect:?}", rollout.id)))
         }
         _ => Ok(()),
     }
@@ -96,7 +96,7 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
     cause
 }
 
-fn truth(
+fn check_outcome(
     world: &World,
     overridden: &Overridden,
     number: ServiceNo,
@@ -104,7 +104,7 @@ fn truth(
     rollout: &Rollout,
     outcome: &Outcome,
 ) -> Verdict {
-    let condemned = rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
+    let quarantined = rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
     let target = rollout.target.as_ref();
     let released = target.is_some_and(|target| overridden.was_released(number, &target.id));
     match outcome {
@@ -119,7 +119,7 @@ fn truth(
             }
             for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed) {
                 let host = world.number(host).filter(|host| !overridden.contains(number, *host));
-                let Some(host) = host.filter(|host| world.is_meant(*host)) else { continue };
+                let Some(host) = host.filter(|host| world.is_recorded_machine(*host)) else { continue };
                 let here = &world.hosts[host];
                 let ledger = &here.disks[number].ledger;
                 if !here.terminated && ledger.change.is_none() && ledger.serving != rollout.target {
@@ -131,7 +131,7 @@ fn truth(
             Ok(())
         }
         Outcome::RolledBack => {
-            if !condemned
+            if !quarantined
                 && !rollout.changes_secrets()
                 && !rollout.failures.is_empty()
                 && !released
@@ -141,11 +141,11 @@ fn truth(
                     format!("{} was rolled back after a failure, and its release may be used", rollout.id);
                 return Err(("P12", text));
             }
-            is_back(world, overridden, number, rollout)
+            check_rolled_back(world, overridden, number, rollout)
         }
-        // One that has completed before is what the fleet runs, and stays good: a host that joined later goes without it.
+        // The last completed release is not quarantined, because the fleet runs it. Only the new host lacks it.
         Outcome::FailedInMigration
-            if !condemned && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
+            if !quarantined && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
         {
             Err(("P12", format!("{} failed in its migration, and its release may be used", rollout.id)))
         }
@@ -156,7 +156,7 @@ fn truth(
                 .chain([&rollout.service])
                 .any(|it| world.fleet.services[it].rollouts.contains_key(by)) =>
         {
-            Err(("P12", format!("{} is superseded by {by}, which there is not", rollout.id)))
+            Err(("P12", format!("{} is superseded by {by}, which does not exist", rollout.id)))
         }
         _ => Ok(()),
     }

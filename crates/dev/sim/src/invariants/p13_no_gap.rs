@@ -1,5 +1,5 @@
-//! P13 no gap: no act of ours leaves a host that overlaps without a target in service. The old release runs until the new one has
-//! soaked, gets no new requests after that, and is gone in the end.
+//! P13 no gap: an overlapping change never leaves its host without a target in service. The old release runs until
+//! the new one has soaked, then gets no new requests, and is eventually stopped.
 
 use model::{
     Fence,
@@ -12,8 +12,8 @@ use crate::{
     world::{Spot, World},
 };
 
-/// The balancer still tells of the time before `at`: no host could know better.
-fn is_untold(world: &World, spot: Spot, at: u64) -> bool {
+/// Whether the balancer's answers may still predate `at`, which no host can detect.
+fn may_be_stale(world: &World, spot: Spot, at: u64) -> bool {
     let stale = world.balancers[spot.service].stale;
     stale > 0 && world.at <= at + stale + 3 * world.scenario.noise.call
 }
@@ -29,7 +29,7 @@ pub(crate) fn leaves(world: &World, overridden: &Overridden, spot: Spot) -> Verd
     // It may have died and been taken out while this call was on its way.
     let just_died = !world.serves(spot.other()) && world.at <= other.left + world.scenario.noise.call;
     let took_over = other.first_in_service.is_some_and(|since| other.left < since || just_died);
-    if took_over || is_untold(world, spot, other.left) {
+    if took_over || may_be_stale(world, spot, other.left) {
         return Ok(());
     }
     // After a broken slot, a grant may name an old release that is gone. Going back to it needs the serving side.
@@ -52,7 +52,7 @@ pub(crate) fn leaves(world: &World, overridden: &Overridden, spot: Spot) -> Verd
     Err(("P13", format!("{spot} leaves, and its other side is {:?}", world.standing(spot.other()))))
 }
 
-/// A process is about to be told to stop.
+/// A process is about to be stopped.
 pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
     let ledger = world.ledger(spot);
     let unproven =
@@ -77,7 +77,7 @@ pub(crate) fn ends(world: &World, front: Spot, fence: Fence) -> Verdict {
     Ok(())
 }
 
-/// All is over.
+/// The run has settled.
 pub(crate) fn settled(world: &World) -> Verdict {
     for host in (0..world.hosts.len()).filter(|host| !world.hosts[*host].terminated) {
         for service in 0..world.services.len() {

@@ -20,10 +20,12 @@ pub(crate) struct Floor {
 impl Floor {
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
         if let Some(Request::RecordRestore { .. }) = applied.request() {
-            (self.oldest, self.restored) = (world.storage.data.oldest, applied.after.revision);
+            self.oldest = world.storage.data.oldest;
+            self.restored = applied.after.revision;
         }
         if let Some(Request::SetSchema { generation, .. }) = applied.request() {
-            (self.oldest, self.restored) = (self.oldest.min(*generation), applied.after.revision);
+            self.oldest = self.oldest.min(*generation);
+            self.restored = applied.after.revision;
         }
     }
 

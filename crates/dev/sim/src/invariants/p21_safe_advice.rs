@@ -54,12 +54,10 @@ pub(crate) fn names_backup(world: &World, id: Revision, generation: Option<u32>)
         return Err(("P21", format!("backup {id} does not fit generation {generation}")));
     };
     let is_good = |data: &Data| {
+        let mut migrated = named.migrated.iter();
         data.half_done.is_empty()
             && data.supports(generation)
-            && named
-                .migrated
-                .iter()
-                .all(|(release, of)| generation < *of || data.migrated.contains_key(release))
+            && migrated.all(|(release, of)| generation < *of || data.migrated.contains_key(release))
     };
     match storage.backups.iter().find(|(other, data)| !storage.abandoned.contains(other) && is_good(data)) {
         Some((good, _)) if !is_good(named) => {

@@ -14,7 +14,7 @@ pub(crate) struct Secrets {
     started: BTreeMap<(HostNo, ServiceNo, Fence, ReleaseId), Option<Fence>>,
 }
 
-pub(crate) fn has_them(world: &World, host: HostNo, service: ServiceNo, release: &Release) -> Verdict {
+pub(crate) fn check_present(world: &World, host: HostNo, service: ServiceNo, release: &Release) -> Verdict {
     match release.secrets {
         Some(version) if !world.hosts[host].disks[service].secrets.contains(&version) => {
             Err(("P23", format!("h{host} starts {} without its secrets {version}", release.id)))
@@ -32,7 +32,7 @@ impl Secrets {
         fence: Fence,
     ) -> Verdict {
         self.started.insert((host, service, fence, release.id.clone()), release.secrets);
-        has_them(world, host, service, release)
+        check_present(world, host, service, release)
     }
 
     pub(crate) fn ends(&self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {

@@ -187,7 +187,7 @@ fn cannot_run(world: &World, number: ServiceNo, release: &Release) -> bool {
         !world.jobs.opted_out.contains(&(host, number))
             && world.is_in_service(host, number)
             && world.hosts[host].disks[number].ledger.serving.as_ref() == Some(release)
-            && world.traits(number, &release.id).ill_on(host).is_none()
+            && world.traits(number, &release.id).defect_on(host).is_none()
     });
     let is_unfit =
         !service.allows(release) || service.is_ahead(release) || service.quarantine.contains_key(&release.id);

@@ -1,11 +1,11 @@
-//! What the log has recorded fits together, whoever proposed it: how a migration's state may follow another (P2), who may be given a slot (P3, P6,
-//! P9), and how the parts of a rollout go with the changes of its hosts.
+//! Consistency of the fleet's records, for any proposer: transitions of migrations (P2), eligibility for slots (P3,
+//! P6, P9), and agreement between a rollout's parts and its hosts' changes.
 
 use std::sync::Arc;
 
 use model::fleet::{
     Act, Change, Fleet, HostService, MigrationEnd, MigrationState, PartState, Purpose, Report, Request,
-    Rollout, RolloutPhase, Service, Task, Verdict as Word,
+    Rollout, RolloutPhase, Service, Task, Verdict as Resolution,
 };
 
 use super::{Applied, Verdict, downtime::is_stop};
@@ -13,37 +13,37 @@ use super::{Applied, Verdict, downtime::is_stop};
 pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
     for (name, service) in &after.services {
-        if let Some(then) = before.services.get(name) {
-            migrations(then, service, act).map_err(|text| ("P2", text))?;
+        if let Some(previous) = before.services.get(name) {
+            check_migrations(previous, service, act).map_err(|text| ("P2", text))?;
         }
         for (host, here) in after.declaring(name) {
-            let then = before.hosts.get(host).and_then(|record| record.services.get(name));
-            let known = then.and_then(|then| then.change.as_ref()).map(|change| change.fence);
+            let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
+            let known = previous.and_then(|previous| previous.change.as_ref()).map(|change| change.fence);
             if let Some(granted) = here.change.as_ref().filter(|change| Some(change.fence) != known) {
-                given(service, host, here, granted)?;
+                check_grant(service, host, here, granted)?;
             }
         }
         if let Some(active) = service.active() {
-            parts(after, active)?;
+            check_parts(after, active)?;
         }
     }
     Ok(())
 }
 
-/// A migration that was started is never started again by itself.
-fn migrations(before: &Service, after: &Service, act: &Act) -> Result<(), String> {
+/// A migration never restarts automatically.
+fn check_migrations(before: &Service, after: &Service, act: &Act) -> Result<(), String> {
     let mut running = 0;
     for (release, known) in &after.migrations {
-        let then = before.migrations.get(release);
+        let previous = before.migrations.get(release);
         running +=
             known.states().filter(|(_, state)| matches!(state, MigrationState::Running { .. })).count();
-        if then.is_some_and(|then| Arc::ptr_eq(then, known)) {
+        if previous.is_some_and(|previous| Arc::ptr_eq(previous, known)) {
             continue;
         }
         for (host, state) in known.states() {
-            let was = then.and_then(|then| then.states().find(|(of, _)| *of == host)).map(|(_, state)| state);
+            let was = previous.and_then(|previous| previous.states().find(|(of, _)| *of == host)).map(|(_, state)| state);
             let was = was.unwrap_or(&MigrationState::Never);
-            if !follows(was, state, act) {
+            if !is_valid_transition(was, state, act) {
                 return Err(format!("the migration of {release} was {was}, and is {state} after {act:?}"));
             }
         }
@@ -54,11 +54,11 @@ fn migrations(before: &Service, after: &Service, act: &Act) -> Result<(), String
     Ok(())
 }
 
-fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
-    let again = matches!(
+fn is_valid_transition(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
+    let is_retry = matches!(
         act,
         Act::Ask {
-            request: Request::ResolveMigration { verdict: Word::Retry, .. }
+            request: Request::ResolveMigration { verdict: Resolution::Retry, .. }
                 | Request::ReleaseQuarantine { .. }
                 | Request::RetryMigration { .. },
             ..
@@ -79,7 +79,7 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
         }
         (MigrationState::Succeeded, after) => *after == MigrationState::Succeeded,
         (MigrationState::Running { .. }, MigrationState::Never) => not_started,
-        (MigrationState::Failed { .. } | MigrationState::Unknown { .. }, MigrationState::Never) => again,
+        (MigrationState::Failed { .. } | MigrationState::Unknown { .. }, MigrationState::Never) => is_retry,
         (MigrationState::Never | MigrationState::Running { .. }, MigrationState::Running { .. }) => true,
         (_, MigrationState::Running { .. }) => false,
         _ => true,
@@ -87,7 +87,7 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
 }
 
 /// A slot was given to a host.
-fn given(service: &Service, host: &model::HostId, here: &HostService, change: &Change) -> Verdict {
+fn check_grant(service: &Service, host: &model::HostId, here: &HostService, change: &Change) -> Verdict {
     if change.purpose == Purpose::Park || is_stop(service, change) {
         return Ok(());
     }
@@ -96,7 +96,7 @@ fn given(service: &Service, host: &model::HostId, here: &HostService, change: &C
     }
     let Some(to) = &change.to else { return Ok(()) };
     if service.quarantine.contains_key(&to.id) {
-        return Err(("P6", format!("{host} was given a slot for {}, which is condemned", to.id)));
+        return Err(("P6", format!("{host} was given a slot for {}, which is quarantined", to.id)));
     }
     if !service.migration(to, host).allows_start() {
         return Err(("P3", format!("{host} was given a slot for {}, which is not migrated", to.id)));
@@ -107,26 +107,26 @@ fn given(service: &Service, host: &model::HostId, here: &HostService, change: &C
     Ok(())
 }
 
-/// Each host's part of the rollout under way is as far as its change, and nobody waits for what can never be.
-fn parts(fleet: &Fleet, active: &Rollout) -> Verdict {
+/// Each part of the active rollout matches its host's change, and every pending host can get a turn.
+fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
     if matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Queued) {
         return Err(("P10", format!("{} is under way, but {}", active.id, active.phase)));
     }
     for (host, part) in &active.parts {
         let here = fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
         let change = here.and_then(|here| here.change.as_ref());
-        let ours = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
+        let is_for_rollout = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
         let fits = match part.state {
-            PartState::Changing => ours,
-            PartState::Pending | PartState::Changed => !ours,
+            PartState::Changing => is_for_rollout,
+            PartState::Pending | PartState::Changed => !is_for_rollout,
             PartState::Failed | PartState::Dropped => true,
         };
         if !fits {
             let state = part.state.word();
             return Err(("P10", format!("the part of {host} in {} is {state}: {change:?}", active.id)));
         }
-        let never = here.is_none_or(|here| here.excluded.is_some() || here.parked.is_some());
-        if part.state == PartState::Pending && never {
+        let is_ineligible = here.is_none_or(|here| here.excluded.is_some() || here.parked.is_some());
+        if part.state == PartState::Pending && is_ineligible {
             return Err((
                 "P10",
                 format!("{host} waits for its turn in {}, and can never have it", active.id),

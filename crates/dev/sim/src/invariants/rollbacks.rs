@@ -1,4 +1,5 @@
-//! A rollback that makes progress is neither displaced nor aborted. A command does all or nothing, and overwrites no rollout.
+//! A rollback that makes progress is neither displaced nor aborted. A command does all or nothing, and overwrites no
+//! rollout.
 
 use std::collections::BTreeSet;
 
@@ -34,16 +35,11 @@ pub(crate) fn applied(applied: &Applied<'_>, is_outdated: impl Fn(&Rollout) -> b
             EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
                 let rollouts = &after.services[name].rollouts;
                 // One plan can halt a rollback and replace it.
-                let halts =
-                    after.events.iter().rev().take_while(|other| other.revision == after.revision).any(
-                        |other| {
-                            other.rollout == Some(id)
-                                && matches!(
-                                    other.kind,
-                                    EventKind::RolloutMoved { phase: RolloutPhase::Halted { .. } }
-                                )
-                        },
-                    );
+                let mut events = after.events.iter().rev().take_while(|other| other.revision == after.revision);
+                let halts = events.any(|other| {
+                    other.rollout == Some(id)
+                        && matches!(other.kind, EventKind::RolloutMoved { phase: RolloutPhase::Halted { .. } })
+                });
                 rollouts.get(by).is_none_or(|by| by.has_canary())
                     && !halts
                     && rollback(id).is_some_and(|old| !has_trouble(before, old))
@@ -66,17 +62,12 @@ fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
         };
         let mut contracts =
             service.database.partners.iter().chain([name]).flat_map(|name| &fleet.services[name].contract);
+        let unfinished = &service.database.history.unfinished.contracts;
         member.is_halted()
             || contracts.any(|contract| contract.release.generation() < target.generation())
             || !service.allows(target)
             || service.is_ahead(target)
-            || service
-                .database
-                .history
-                .unfinished
-                .contracts
-                .iter()
-                .any(|due| due.generation < target.generation())
+            || unfinished.iter().any(|due| due.generation < target.generation())
             || fleet.declaring(name).any(|(host, here)| {
                 here.stage_trouble.contains_key(&target.id)
                     || here.change.as_ref().is_some_and(|change| {

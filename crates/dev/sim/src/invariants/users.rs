@@ -1,28 +1,27 @@
-//! What users see: a request that a balancer sends to a host is answered. It may fail where the service, its machine or its disk fails, and never by what we
-//! do, or by a crash of ours.
+//! Every request that the balancer routes is answered. It may fail because the service, its machine or its disk fails,
+//! but never because deployinator acts or crashes.
 //!
-//! Requests come all the time: it is looked at wherever a target or a process changes. Those that are in flight when a process is stopped are P4's.
+//! Traffic is continuous, so this is checked whenever a target or process changes. P4 covers requests in flight.
 
 use std::collections::BTreeSet;
 
 use super::Verdict;
 use crate::world::{Spot, World};
 
-/// What it remembers.
 #[derive(Default)]
 pub(crate) struct Users {
-    /// Where something else than us made the service fail, until it serves again.
+    /// The instances that have failed for an external reason, until they serve again.
     failed: BTreeSet<Spot>,
 }
 
 impl Users {
-    /// The service itself failed on a host, or what it stands on.
+    /// Records a failure of the service itself or of its host.
     pub(crate) fn fails(&mut self, spot: Spot) {
         self.failed.insert(spot);
     }
 
-    /// Something has changed: requests go elsewhere, or are answered otherwise.
-    pub(crate) fn look(&mut self, world: &World, spot: Spot) -> Verdict {
+    /// Checks an instance after its routing or health has changed.
+    pub(crate) fn update(&mut self, world: &World, spot: Spot) -> Verdict {
         if world.serves(spot) {
             self.failed.remove(&spot);
         } else if world.routes(spot) && !self.failed.contains(&spot) {

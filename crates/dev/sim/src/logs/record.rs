@@ -76,7 +76,7 @@ fn simulated(seed: u64) -> [Log; 5] {
         (" --systems", system::run(seed, false, false)),
         (" --systems --gates", system::run(seed, true, false)),
     ]
-    .map(|(options, ended)| log(format!("seed {seed}{options}"), 0, ended.log))
+    .map(|(options, result)| log(format!("seed {seed}{options}"), 0, result.log))
 }
 
 /// Adds probes wherever a service enters a new situation.

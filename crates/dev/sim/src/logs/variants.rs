@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_has_variants_with_and_without_fields() {
+    fn list_has_unit_and_struct_variants() {
         assert!(all().contains(&of(&Request::Pause)));
         assert!(all().contains(&of(&Act::RaiseLevel { level: 3 })));
     }

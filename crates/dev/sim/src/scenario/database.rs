@@ -8,71 +8,73 @@ use model::{
 };
 
 use super::{
-    Item, Length, Migration, Scenario,
+    Item, Millis, Migration, Scenario,
     draw::{self, FIRST_PUSH, NAMES, RELEASES},
 };
-use crate::{Chance, HostNo, ServiceNo};
+use crate::{Rng, HostNo, ServiceNo};
 
 /// The database of all services.
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
     /// The hosts with `before_migrate` for a service: 0 means the even ones, and 1 the odd ones.
     pub(crate) backup_hosts: BTreeSet<(HostNo, ServiceNo)>,
-    /// Backups and contracts of a thousand that fail or hang.
+    /// The share of backups and contracts that fail or hang, per thousand.
     pub(crate) failing: u64,
 }
 
-pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
-    if !chance.one_in(3) {
+pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
+    if !rng.one_in(3) {
         return;
     }
-    if scenario.services.len() == 1 && chance.one_in(3) {
-        let mut partner = draw::service(chance, NAMES[1], scenario.hosts);
-        draw::overlap(chance, &mut partner);
+    if scenario.services.len() == 1 && rng.one_in(3) {
+        let mut partner = draw::service(rng, NAMES[1], scenario.hosts);
+        draw::overlap(rng, &mut partner);
         scenario.services.push(partner);
-        scenario.items.push((FIRST_PUSH + chance.below(1000), Item::Push { service: 1, release: 0 }));
+        scenario.items.push((FIRST_PUSH + rng.below(1000), Item::Push { service: 1, release: 0 }));
     }
-    let has_backups = chance.one_in(2);
+    let has_backups = rng.one_in(2);
     let hosts = (0..scenario.services.len()).flat_map(|service| [(0, service), (1, service)]);
-    let backup_hosts = hosts.filter(|_| has_backups && !chance.one_in(3)).collect();
-    scenario.database = Some(Database { backup_hosts, failing: *chance.pick(&[0, 200, 500]) });
-    releases(chance, scenario);
-    policies(chance, scenario);
-    items(chance, scenario);
-    if chance.one_in(4) {
-        leave_old_code_behind(chance, scenario);
+    let backup_hosts = hosts.filter(|_| has_backups && !rng.one_in(3)).collect();
+    scenario.database = Some(Database { backup_hosts, failing: *rng.pick(&[0, 200, 500]) });
+    releases(rng, scenario);
+    policies(rng, scenario);
+    items(rng, scenario);
+    if rng.one_in(4) {
+        leave_old_code_behind(rng, scenario);
     }
 }
 
-/// Random faults seldom leave old code behind just when the floor rises. Here two good releases raise it early, and one host misses them.
-fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
+/// Random faults seldom leave old code behind just when the floor rises. Here two good releases raise it early, and one
+/// host misses them.
+fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
     const PUSH: u64 = 30_000;
-    let downtime = chance.one_in(3);
+    let downtime = rng.one_in(3);
     let schema =
         Some(Schema { generation: 1, tolerates: downtime.into(), contracts: true, ..Default::default() });
     for service in &mut scenario.services {
         for (release, schema) in service.releases.iter_mut().zip([None, schema, schema]) {
-            (release.schema, release.ill) = (schema, None);
-            release.migration = schema.map(|_| Migration { takes: Length(500), code: 0, only: None });
+            release.schema = schema;
+            release.defect = None;
+            release.migration = schema.map(|_| Migration { takes: Millis(500), code: 0, only: None });
         }
         for policy in &mut service.policies {
-            (policy.migrate, policy.contract_after) =
-                (MigratePer::Fleet, ContractAfter::Wait(Duration::ZERO));
+            policy.migrate = MigratePer::Fleet;
+            policy.contract_after = ContractAfter::Wait(Duration::ZERO);
             policy.max_unavailable = policy.max_unavailable.saturating_add(1);
         }
     }
     scenario.items.retain(|(_, item)| !matches!(item, Item::Deploy { .. }));
     let services: Vec<ServiceNo> = (0..scenario.services.len()).collect();
-    let service = chance.index(services.len());
-    let host = chance.index(scenario.hosts);
-    let (before, after) = match chance.below(4) {
+    let service = rng.index(services.len());
+    let host = rng.index(scenario.hosts);
+    let (before, after) = match rng.below(4) {
         0 => (
             services
                 .iter()
                 .map(|&service| Item::Exclude { service, host })
-                .chain([Item::CutOff { host, length: Length(60_000) }])
+                .chain([Item::CutOff { host, length: Millis(60_000) }])
                 .collect(),
-            Item::PowerLost { host, down: Length(500) },
+            Item::PowerLost { host, down: Millis(500) },
         ),
         1 => (vec![Item::Drain { service, host }], Item::Admit { service, host }),
         2 => (vec![Item::Stop { service }], Item::Start { service }),
@@ -80,41 +82,41 @@ fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
     };
     let pushed: Vec<ServiceNo> =
         services.into_iter().filter(|&service| !before.contains(&Item::Stop { service })).collect();
-    scenario.items.extend(before.into_iter().map(|item| (PUSH - chance.below(10_000), item)));
-    scenario.items.push((PUSH + chance.between(10_000, 60_000), after));
+    scenario.items.extend(before.into_iter().map(|item| (PUSH - rng.below(10_000), item)));
+    scenario.items.push((PUSH + rng.between(10_000, 60_000), after));
     for (at, release) in [(PUSH, 1), (PUSH + 60_000, 2)].into_iter().filter(|_| !pushed.is_empty()) {
         scenario.items.push((at, Item::Deploy { services: pushed.clone(), release, downtime }));
     }
 }
 
-/// A release has the same schema and migration in every service, but may be ill in only one.
-fn releases(chance: &mut Chance, scenario: &mut Scenario) {
-    let has_schema = !chance.one_in(4);
-    let mut generation = u32::from(chance.one_in(2));
+/// A release has the same schema and migration in every service, but may be faulty in only one.
+fn releases(rng: &mut Rng, scenario: &mut Scenario) {
+    let has_schema = !rng.one_in(4);
+    let mut generation = u32::from(rng.one_in(2));
     for number in 0..RELEASES.len() {
-        let sound = Migration { takes: Length(*chance.pick(&[0, 500, 5000])), code: 0, only: None };
-        let migration = scenario.services[0].releases[number].migration.or(chance.one_in(2).then_some(sound));
-        let tolerates = generation.saturating_sub(*chance.pick(&[0, 1, 1, 1, 2]));
-        let schema = Schema { generation, tolerates, contracts: chance.one_in(2), ..Default::default() };
+        let sound = Migration { takes: Millis(*rng.pick(&[0, 500, 5000])), code: 0, only: None };
+        let migration = scenario.services[0].releases[number].migration.or(rng.one_in(2).then_some(sound));
+        let tolerates = generation.saturating_sub(*rng.pick(&[0, 1, 1, 1, 2]));
+        let schema = Schema { generation, tolerates, contracts: rng.one_in(2), ..Default::default() };
         for service in &mut scenario.services {
             let release = &mut service.releases[number];
-            (release.migration, release.schema) =
-                (migration, (has_schema && generation > 0).then_some(schema));
-            release.ill.take_if(|_| chance.one_in(3));
+            release.migration = migration;
+            release.schema = (has_schema && generation > 0).then_some(schema);
+            release.defect.take_if(|_| rng.one_in(3));
         }
-        generation += u32::from(!chance.one_in(3));
+        generation += u32::from(!rng.one_in(3));
     }
 }
 
-fn policies(chance: &mut Chance, scenario: &mut Scenario) {
+fn policies(rng: &mut Rng, scenario: &mut Scenario) {
     let may_migrate_per_host =
         scenario.services.len() == 1 && scenario.services[0].releases.iter().all(|it| it.schema.is_none());
     for (number, service) in scenario.services.iter_mut().enumerate() {
         for policy in &mut service.policies {
-            policy.downtime = chance.one_in(5);
+            policy.downtime = rng.one_in(5);
             policy.schema_of = NAMES[0].parse().ok().filter(|_| number > 0);
-            let wait = ContractAfter::Wait(Duration::from_secs(*chance.pick(&[0, 0, 10, 90])));
-            policy.contract_after = if chance.one_in(5) { ContractAfter::Manual } else { wait };
+            let wait = ContractAfter::Wait(Duration::from_secs(*rng.pick(&[0, 0, 10, 90])));
+            policy.contract_after = if rng.one_in(5) { ContractAfter::Manual } else { wait };
             if policy.downtime || !may_migrate_per_host {
                 policy.migrate = MigratePer::Fleet;
             }
@@ -123,36 +125,36 @@ fn policies(chance: &mut Chance, scenario: &mut Scenario) {
 }
 
 /// Replaces the later pushes by a series in the order of generations, with more requests and faults around each.
-fn items(chance: &mut Chance, scenario: &mut Scenario) {
+fn items(rng: &mut Rng, scenario: &mut Scenario) {
     scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
     let count = scenario.services.len();
-    let apart = *chance.pick(&[15_000, 40_000, 80_000]);
+    let apart = *rng.pick(&[15_000, 40_000, 80_000]);
     let mut at = FIRST_PUSH + 10_000;
-    for release in 1..=1 + chance.index(4) {
-        at += chance.below(apart);
-        let service = chance.index(count);
-        let host = chance.index(scenario.hosts);
+    for release in 1..=1 + rng.index(4) {
+        at += rng.below(apart);
+        let service = rng.index(count);
+        let host = rng.index(scenario.hosts);
         let order = (0..count).map(|it| (service + it) % count);
-        let downtime = chance.one_in(3);
-        let order: Vec<ServiceNo> = order.filter(|it| *it == service || !chance.one_in(8)).collect();
-        for services in order.chunks(if chance.one_in(3) { 1 } else { count }) {
+        let downtime = rng.one_in(3);
+        let order: Vec<ServiceNo> = order.filter(|it| *it == service || !rng.one_in(8)).collect();
+        for services in order.chunks(if rng.one_in(3) { 1 } else { count }) {
             scenario.items.push((
-                at + chance.below(2000),
+                at + rng.below(2000),
                 Item::Deploy { services: services.to_vec(), release, downtime },
             ));
         }
-        let series = match chance.below(10) {
+        let series = match rng.below(10) {
             0 => vec![Item::Contract { service }, Item::Rollback { service }],
-            1 => vec![Item::Restore { service }, Item::Rollback { service }, Item::Again { service }],
+            1 => vec![Item::Restore { service }, Item::Rollback { service }, Item::PushAgain { service }],
             2 => vec![Item::Drain { service, host }, Item::Admit { service, host }],
             3 => vec![Item::Exclude { service, host }, Item::Contract { service }],
             4 => vec![Item::Unquarantine { service }, Item::Resume { service }],
-            5 | 6 => vec![draw::ask(chance, scenario), draw::ask(chance, scenario)],
-            _ => vec![draw::fault(chance, scenario)],
+            5 | 6 => vec![draw::ask(rng, scenario), draw::ask(rng, scenario)],
+            _ => vec![draw::fault(rng, scenario)],
         };
         let mut then = at - 5000;
         for item in series {
-            then += chance.below(apart / 2);
+            then += rng.below(apart / 2);
             scenario.items.push((then, item));
         }
     }

@@ -5,28 +5,28 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::definition::{Definition, Keys, ServiceDefinition};
 
 use super::Scenario;
-use crate::chance::Chance;
+use crate::random::Rng;
 
 /// Services that share a release get the same definition for it.
-pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
-    if !chance.one_in(3) {
+pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
+    if !rng.one_in(3) {
         return;
     }
     let names: Vec<&str> = scenario.services.iter().map(|service| service.name).collect();
     let mut drawn = BTreeMap::new();
     for traits in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
         let definition =
-            drawn.entry(traits.id).or_insert_with(|| (!chance.one_in(4)).then(|| draw(chance, &names)));
+            drawn.entry(traits.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
         traits.definition.clone_from(definition);
     }
 }
 
-pub(super) fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
+pub(super) fn draw(rng: &mut Rng, names: &[&str]) -> Arc<Definition> {
     let service = |name: &&str| ServiceDefinition {
         name: name.parse().expect("a valid name"),
         line: 1,
         keys: Keys::new(),
-        soak: Duration::from_millis(if chance.one_in(2) { chance.below(6000) } else { 0 }),
+        soak: Duration::from_millis(if rng.one_in(2) { rng.below(6000) } else { 0 }),
     };
     Arc::new(Definition {
         name: None,

@@ -1,28 +1,27 @@
-//! What people do and what goes wrong.
+//! The operator actions and faults of a scenario.
 
 use std::fmt;
 
-use crate::{HostNo, ServiceNo, coverage::words, gates::Action};
+use crate::{HostNo, ServiceNo, coverage::labels, gates::Action};
 
-/// A time that something takes, in milliseconds.
+/// A duration in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Length(pub u32);
+pub(crate) struct Millis(pub u32);
 
-impl Length {
-    /// In milliseconds.
+impl Millis {
     #[must_use]
     pub(crate) fn ms(self) -> u64 {
         self.0.into()
     }
 }
 
-impl fmt::Display for Length {
+impl fmt::Display for Millis {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:03} s", self.0 / 1000, self.0 % 1000)
     }
 }
 
-/// One thing that happens.
+/// An operator action or a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Item {
     /// CI pushes a release.
@@ -33,8 +32,8 @@ pub(crate) enum Item {
     Contract { service: ServiceNo },
     /// An operator restores the database of the previous release, and runs `schema set`.
     Restore { service: ServiceNo },
-    /// CI pushes what was pushed last once more.
-    Again { service: ServiceNo },
+    /// CI repeats its last push.
+    PushAgain { service: ServiceNo },
     /// An operator rolls back.
     Rollback { service: ServiceNo },
     /// Two operators read the same status. One rolls back; the other one rolls back too, or aborts.
@@ -69,23 +68,23 @@ pub(crate) enum Item {
     SetPolicy { service: ServiceNo, policy: usize },
     /// An operator breaks the slot of a host, dead or alive.
     BreakSlot { service: ServiceNo, host: HostNo },
-    /// An operator breaks the migration lock, whoever has it; and may then say that the migration is to be tried again.
+    /// An operator breaks the migration lock, and with `again` retries the migration.
     BreakMigrationLock { service: ServiceNo, again: bool },
-    /// An operator takes a host out of the sum.
+    /// An operator excludes a host from the capacity.
     Exclude { service: ServiceNo, host: HostNo },
-    /// An operator takes it in again.
+    /// An operator includes it again.
     Include { service: ServiceNo, host: HostNo },
     /// An operator drains a host.
     Drain { service: ServiceNo, host: HostNo },
     /// An operator admits it again.
     Admit { service: ServiceNo, host: HostNo },
-    /// An operator says how a migration ended: succeeded, failed, or to be tried again.
+    /// An operator resolves a migration as succeeded, failed or to be retried.
     Resolve { service: ServiceNo, verdict: u8 },
-    /// An operator releases all that is quarantined.
+    /// An operator lifts all quarantines.
     Unquarantine { service: ServiceNo },
-    /// An operator removes a host that is off for good.
+    /// An operator removes a host that is permanently down.
     Remove { host: HostNo },
-    /// People act on gates. The seed chooses the details.
+    /// Operators act on gates. The seed chooses the details.
     Gates { action: Action, seed: u64 },
     /// An event of `--advice`.
     Incident(super::Incident),
@@ -94,108 +93,108 @@ pub(crate) enum Item {
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
-    AgentDies { host: HostNo, down: Length },
-    /// An agent dies before its so many-th effect from now on.
-    AgentDiesAt { host: HostNo, effects: u32, down: Length },
+    AgentDies { host: HostNo, down: Millis },
+    /// An agent dies after this many more effects.
+    AgentDiesAt { host: HostNo, effects: u32, down: Millis },
     /// A keeper dies.
     KeeperDies { service: ServiceNo, host: HostNo },
     /// A host loses power, and comes back.
-    PowerLost { host: HostNo, down: Length },
+    PowerLost { host: HostNo, down: Millis },
     /// An agent is frozen.
-    AgentFrozen { host: HostNo, length: Length },
+    AgentFrozen { host: HostNo, length: Millis },
     /// A whole host is frozen.
-    HostFrozen { host: HostNo, length: Length },
-    /// A machine is terminated, and the cloud says so some time later.
-    Terminated { host: HostNo, told: Length },
-    /// A machine is gone, and nobody ever says so by himself.
+    HostFrozen { host: HostNo, length: Millis },
+    /// A machine is terminated, and the cloud reports that later.
+    Terminated { host: HostNo, reported_after: Millis },
+    /// A machine disappears, and the cloud never reports it.
     Vanished { host: HostNo },
-    /// A machine is built anew under its old name, with an empty disk; an operator removes the old one some time after it is up.
-    Rebuilt { host: HostNo, down: Length, removed: Length },
+    /// A machine is rebuilt with its old name and an empty disk. An operator removes the old one later.
+    Rebuilt { host: HostNo, down: Millis, removed: Millis },
     /// The disk of an agent is full.
-    DiskFull { host: HostNo, length: Length },
-    /// Nothing comes to a host, and nothing from it.
-    CutOff { host: HostNo, length: Length },
-    /// Nothing comes to a host.
-    Deaf { host: HostNo, length: Length },
-    /// Nothing comes from a host.
-    Mute { host: HostNo, length: Length },
-    /// Two hosts do not hear each other.
-    Apart { one: HostNo, other: HostNo, length: Length },
-    /// The hosts whose numbers are in this set of bits, and all others, do not hear each other.
-    Split { side: u16, length: Length },
-    /// For a while a host follows a member that learns nothing new; in the middle of it its agent is started again, and remembers nothing newer.
-    Behind { host: HostNo, restarts: Length, length: Length },
+    DiskFull { host: HostNo, length: Millis },
+    /// A host can neither send nor receive.
+    CutOff { host: HostNo, length: Millis },
+    /// A host cannot receive.
+    InboundLost { host: HostNo, length: Millis },
+    /// A host cannot send.
+    OutboundLost { host: HostNo, length: Millis },
+    /// Two hosts cannot reach each other.
+    LinkDown { one: HostNo, other: HostNo, length: Millis },
+    /// The hosts in this bit set are partitioned from the others.
+    Split { side: u16, length: Millis },
+    /// A host follows a stale member. Its agent restarts meanwhile, and so forgets any newer state.
+    Behind { host: HostNo, restarts: Millis, length: Millis },
     /// Another host leads; the old leader does not know it for a while.
-    AnotherLeads { unaware: Length },
-    /// A host sees what is committed late.
-    Laggard { host: HostNo, length: Length },
-    /// The balancer asks to be asked less.
-    Throttled { service: ServiceNo, length: Length },
+    LeaderChange { unaware: Millis },
+    /// A host receives committed entries late.
+    Lagging { host: HostNo, length: Millis },
+    /// The balancer throttles calls.
+    Throttled { service: ServiceNo, length: Millis },
     /// The balancer answers slowly.
-    Slow { service: ServiceNo, length: Length },
-    /// The balancer does what it is asked, and its answers are lost.
-    AnswersLost { service: ServiceNo, length: Length },
-    /// The balancer answers from the past.
-    Stale { service: ServiceNo, by: Length, length: Length },
+    Slow { service: ServiceNo, length: Millis },
+    /// The balancer executes calls, but its responses are lost.
+    AnswersLost { service: ServiceNo, length: Millis },
+    /// The balancer reports outdated health.
+    Stale { service: ServiceNo, by: Millis, length: Millis },
     /// The balancer registers late.
-    RegistersLate { service: ServiceNo, by: Length, length: Length },
-    /// The balancer drains for long.
-    DrainsLong { service: ServiceNo, drain: Length, length: Length },
+    RegistersLate { service: ServiceNo, by: Millis, length: Millis },
+    /// The balancer drains slowly.
+    DrainsLong { service: ServiceNo, drain: Millis, length: Millis },
     /// The balancer loses a registration.
     LosesTarget { service: ServiceNo, host: HostNo },
     /// The store of a host finds nothing new.
-    StoreEmpty { host: HostNo, length: Length },
+    StoreEmpty { host: HostNo, length: Millis },
     /// The store of a host is slow.
-    StoreSlow { host: HostNo, length: Length },
+    StoreSlow { host: HostNo, length: Millis },
     /// A host loses the releases that it does not run.
     StoreLoses { service: ServiceNo, host: HostNo },
-    /// An agent is started again with another port of the service in its configuration, and once more when that is mended.
-    Misconfigured { service: ServiceNo, host: HostNo, length: Length },
-    /// What is staged on a host is spoilt, which shows when it is to be started.
-    StoreSpoilt { service: ServiceNo, host: HostNo },
-    /// A host cannot ask whether its service is healthy.
-    CannotProbe { service: ServiceNo, host: HostNo, length: Length },
+    /// An agent restarts with a wrong port for the service, and again when that is fixed.
+    Misconfigured { service: ServiceNo, host: HostNo, length: Millis },
+    /// A host's staged releases are corrupted, which it detects when it starts one.
+    StoreCorrupted { service: ServiceNo, host: HostNo },
+    /// A host cannot run its health probe.
+    CannotProbe { service: ServiceNo, host: HostNo, length: Millis },
     /// A service's process is killed from outside.
     Killed { service: ServiceNo, host: HostNo },
-    /// A keeper dies with all that it knew, and what it ran with it.
+    /// A keeper dies, and loses its record and its processes.
     RecordLost { service: ServiceNo, host: HostNo },
-    /// What happens to the first host that comes to this work from now on, some time after it has come there.
-    Amid { work: Work, service: ServiceNo, after: Length, blow: Blow },
+    /// A fault that hits the next host to begin this work, after a delay.
+    During { work: Work, service: ServiceNo, after: Millis, disruption: Disruption },
 }
 
-/// What a host can be amid of.
+/// The work that triggers a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// It was granted a change, and begins.
+    /// The host begins a granted change.
     Change,
-    /// It runs a migration.
+    /// The host runs a migration.
     Migration,
 }
 
-/// What can happen to a host amid of something.
+/// A fault during a change or migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Blow {
-    AgentDies(Length),
+pub(crate) enum Disruption {
+    AgentDies(Millis),
     KeeperDies,
     RecordLost,
-    PowerLost(Length),
-    AgentFrozen(Length),
-    CutOff(Length),
-    Terminated(Length),
+    PowerLost(Millis),
+    AgentFrozen(Millis),
+    CutOff(Millis),
+    Terminated(Millis),
     Vanished,
-    Rebuilt { down: Length, removed: Length },
+    Rebuilt { down: Millis, removed: Millis },
     Removed,
-    CannotProbe(Length),
+    CannotProbe(Millis),
     LockBroken { again: bool },
     Drained,
     Excluded,
 }
 
-/// How long something waits for a host to come to its work, in milliseconds.
-pub(crate) const AMID: u64 = 30_000;
+/// How long a triggered fault stays armed.
+pub(crate) const ARMED_FOR_MS: u64 = 30_000;
 
-impl Blow {
-    /// The item that it is, of a host at its work.
+impl Disruption {
+    /// The item that applies this fault to a host.
     #[must_use]
     pub(crate) fn of(self, work: Work, service: ServiceNo, host: HostNo) -> Item {
         match self {
@@ -205,7 +204,7 @@ impl Blow {
             Self::PowerLost(down) => Item::PowerLost { host, down },
             Self::AgentFrozen(length) => Item::AgentFrozen { host, length },
             Self::CutOff(length) => Item::CutOff { host, length },
-            Self::Terminated(told) => Item::Terminated { host, told },
+            Self::Terminated(reported_after) => Item::Terminated { host, reported_after },
             Self::Vanished => Item::Vanished { host },
             Self::Rebuilt { down, removed } => Item::Rebuilt { host, down, removed },
             Self::CannotProbe(length) => Item::CannotProbe { service, host, length },
@@ -221,7 +220,7 @@ impl Blow {
 }
 
 impl Item {
-    /// How long it goes on, in milliseconds.
+    /// The duration in milliseconds.
     #[must_use]
     pub(crate) fn lasts(&self) -> u64 {
         match self {
@@ -230,20 +229,20 @@ impl Item {
             | Self::PowerLost { down: length, .. }
             | Self::AgentFrozen { length, .. }
             | Self::HostFrozen { length, .. }
-            | Self::Terminated { told: length, .. }
+            | Self::Terminated { reported_after: length, .. }
             | Self::Incident(super::Incident::WrongVariable { length, .. } | super::Incident::Wait(length))
             | Self::DiskFull { length, .. }
             | Self::CutOff { length, .. }
-            | Self::Deaf { length, .. }
-            | Self::Mute { length, .. }
+            | Self::InboundLost { length, .. }
+            | Self::OutboundLost { length, .. }
             | Self::Behind { length, .. }
             | Self::Rebuilt { down: length, .. }
             | Self::CannotProbe { length, .. }
             | Self::Split { length, .. }
             | Self::Misconfigured { length, .. }
-            | Self::Apart { length, .. }
-            | Self::AnotherLeads { unaware: length }
-            | Self::Laggard { length, .. }
+            | Self::LinkDown { length, .. }
+            | Self::LeaderChange { unaware: length }
+            | Self::Lagging { length, .. }
             | Self::Throttled { length, .. }
             | Self::Slow { length, .. }
             | Self::AnswersLost { length, .. }
@@ -252,17 +251,16 @@ impl Item {
             | Self::DrainsLong { length, .. }
             | Self::StoreEmpty { length, .. }
             | Self::StoreSlow { length, .. } => length.ms(),
-            Self::Amid { work, service, after, blow } => {
-                AMID + after.ms() + blow.of(*work, *service, 0).lasts()
+            Self::During { work, service, after, disruption } => {
+                ARMED_FOR_MS + after.ms() + disruption.of(*work, *service, 0).lasts()
             }
             _ => 0,
         }
     }
 }
 
-words! {
-    /// The word for something that happens.
-    pub(crate) fn item_word(Item), ITEMS:
+labels! {
+    pub(crate) fn item_label(Item), ITEMS:
     Item::Push { .. } => "push",
     Item::Deploy { downtime: false, .. } => "push to a shared database",
     Item::Deploy { downtime: true, .. } => "push with downtime",
@@ -272,7 +270,7 @@ words! {
     Item::UnsetSecret { .. } => "unset a secret",
     Item::GrantSecrets { .. } => "grant or revoke secrets",
     Item::RollBackWithSecrets { .. } => "roll back with secrets",
-    Item::Again { .. } => "push again",
+    Item::PushAgain { .. } => "push again",
     Item::Rollback { .. } => "rollback",
     Item::UrgentRollback { .. } => "urgent rollback",
     Item::Race { .. } => "two operators at once",
@@ -307,50 +305,49 @@ words! {
     Item::HostFrozen { .. } => "a host is frozen",
     Item::Terminated { .. } => "a host is terminated",
     Item::Vanished { .. } => "a host vanishes",
-    Item::Rebuilt { .. } => "a host is built anew",
+    Item::Rebuilt { .. } => "a host is rebuilt",
     Item::DiskFull { .. } => "a disk is full",
     Item::CutOff { .. } => "a host is cut off",
-    Item::Deaf { .. } => "a host is deaf",
-    Item::Mute { .. } => "a host is mute",
-    Item::Apart { .. } => "two hosts are apart",
+    Item::InboundLost { .. } => "a host cannot receive",
+    Item::OutboundLost { .. } => "a host cannot send",
+    Item::LinkDown { .. } => "two hosts are disconnected",
     Item::Split { .. } => "the hosts are split in two",
     Item::Behind { .. } => "a host follows one that is behind",
-    Item::AnotherLeads { .. } => "another host leads",
-    Item::Laggard { .. } => "a host sees late",
+    Item::LeaderChange { .. } => "another host leads",
+    Item::Lagging { .. } => "a host lags",
     Item::Throttled { .. } => "the balancer throttles",
     Item::Slow { .. } => "the balancer is slow",
     Item::AnswersLost { .. } => "the balancer's answers are lost",
-    Item::Stale { .. } => "the balancer answers from the past",
+    Item::Stale { .. } => "the balancer is stale",
     Item::RegistersLate { .. } => "the balancer registers late",
-    Item::DrainsLong { .. } => "the balancer drains for long",
+    Item::DrainsLong { .. } => "the balancer drains slowly",
     Item::LosesTarget { .. } => "the balancer loses a target",
     Item::StoreEmpty { .. } => "a store finds nothing",
     Item::StoreSlow { .. } => "a store is slow",
     Item::StoreLoses { .. } => "a store loses releases",
     Item::Misconfigured { .. } => "a host is misconfigured",
-    Item::StoreSpoilt { .. } => "a store is spoilt",
+    Item::StoreCorrupted { .. } => "a store is corrupted",
     Item::CannotProbe { .. } => "a host cannot probe",
     Item::Killed { .. } => "a process is killed",
     Item::RecordLost { .. } => "a keeper loses its record",
-    Item::Amid { work: Work::Change, .. } => "something amid of a change",
-    Item::Amid { work: Work::Migration, .. } => "something amid of a migration",
+    Item::During { work: Work::Change, .. } => "a fault during a change",
+    Item::During { work: Work::Migration, .. } => "a fault during a migration",
 }
 
-words! {
-    /// The word for what happens to a host at its work.
-    pub(crate) fn blow_word(Blow), BLOWS:
-    Blow::AgentDies(_) => "its agent dies",
-    Blow::KeeperDies => "its keeper dies",
-    Blow::RecordLost => "its keeper loses its record",
-    Blow::PowerLost(_) => "it loses power",
-    Blow::AgentFrozen(_) => "its agent is frozen",
-    Blow::CutOff(_) => "it is cut off",
-    Blow::Terminated(_) => "it is terminated",
-    Blow::Rebuilt { .. } => "it is built anew",
-    Blow::Vanished => "it vanishes",
-    Blow::CannotProbe(_) => "it cannot probe",
-    Blow::Removed => "it is removed",
-    Blow::LockBroken { .. } => "its lock is broken",
-    Blow::Drained => "it is drained",
-    Blow::Excluded => "it is excluded",
+labels! {
+    pub(crate) fn disruption_label(Disruption), DISRUPTIONS:
+    Disruption::AgentDies(_) => "its agent dies",
+    Disruption::KeeperDies => "its keeper dies",
+    Disruption::RecordLost => "its keeper loses its record",
+    Disruption::PowerLost(_) => "it loses power",
+    Disruption::AgentFrozen(_) => "its agent is frozen",
+    Disruption::CutOff(_) => "it is cut off",
+    Disruption::Terminated(_) => "it is terminated",
+    Disruption::Rebuilt { .. } => "it is rebuilt",
+    Disruption::Vanished => "it vanishes",
+    Disruption::CannotProbe(_) => "it cannot probe",
+    Disruption::Removed => "it is removed",
+    Disruption::LockBroken { .. } => "its lock is broken",
+    Disruption::Drained => "it is drained",
+    Disruption::Excluded => "it is excluded",
 }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::definition::{Definition, JobDefinition, Schedule};
 
-use super::{Item, Length, Scenario, definitions};
-use crate::{Chance, HostNo, ServiceNo};
+use super::{Item, Millis, Scenario, definitions};
+use crate::{Rng, HostNo, ServiceNo};
 
 const JOBS: [&str; 2] = ["invoices", "cleanup"];
 /// In milliseconds. They are shorter than cron's minute, so that more runs meet a fault.
@@ -29,61 +29,61 @@ pub(crate) enum JobEvent {
 
 impl Scenario {
     pub(crate) fn with_jobs(mut self) -> Self {
-        let mut chance = Chance::new(self.seed, 701);
+        let mut rng = Rng::new(self.seed, 701);
         self.has_jobs = true;
-        self.define_jobs(&mut chance);
+        self.define_jobs(&mut rng);
         let end = self.ends().max(60_000);
-        for _ in 0..chance.between(2, 10) {
-            let service = chance.index(self.services.len());
-            let host = chance.index(self.hosts);
-            let item = match chance.below(12) {
-                0 | 1 => Item::Job(JobEvent::Run { service, job: JOBS[chance.index(JOBS.len())] }),
+        for _ in 0..rng.between(2, 10) {
+            let service = rng.index(self.services.len());
+            let host = rng.index(self.hosts);
+            let item = match rng.below(12) {
+                0 | 1 => Item::Job(JobEvent::Run { service, job: JOBS[rng.index(JOBS.len())] }),
                 2 => Item::Job(JobEvent::BreakLocks { service }),
                 3..=5 => {
-                    let host = (!chance.one_in(4)).then_some(host);
-                    Item::Job(JobEvent::SetClock { host, error: *chance.pick(&CLOCK_ERRORS) })
+                    let host = (!rng.one_in(4)).then_some(host);
+                    Item::Job(JobEvent::SetClock { host, error: *rng.pick(&CLOCK_ERRORS) })
                 }
                 6 | 7 => Item::Job(JobEvent::ToggleOptOut { service, host }),
-                8 | 9 => Item::AnotherLeads { unaware: Length(3000) },
-                _ => Item::PowerLost { host, down: Length(*chance.pick(&[500, 45_000])) },
+                8 | 9 => Item::LeaderChange { unaware: Millis(3000) },
+                _ => Item::PowerLost { host, down: Millis(*rng.pick(&[500, 45_000])) },
             };
-            self.items.push((chance.between(5_000, end), item));
+            self.items.push((rng.between(5_000, end), item));
         }
-        if chance.one_in(4) {
-            self.items.push((chance.between(20_000, end + 60_000), Item::Job(JobEvent::Recover)));
+        if rng.one_in(4) {
+            self.items.push((rng.between(20_000, end + 60_000), Item::Job(JobEvent::Recover)));
         }
         self.items.sort_by_key(|(at, _)| *at);
         self
     }
 
     /// A release may drop a job, change its schedule, or move it to another service.
-    fn define_jobs(&mut self, chance: &mut Chance) {
+    fn define_jobs(&mut self, rng: &mut Rng) {
         let names: Vec<&str> = self.services.iter().map(|service| service.name).collect();
-        let mut jobs = JOBS.map(|job| draw_job(chance, job, &names));
+        let mut jobs = JOBS.map(|job| draw_job(rng, job, &names));
         let mut drawn = BTreeMap::new();
         for traits in self.services.iter_mut().flat_map(|service| &mut service.releases) {
             let definition = drawn.entry(traits.id).or_insert_with(|| {
                 for job in &mut jobs {
-                    if chance.one_in(3) {
-                        *job = draw_job(chance, job.name.as_str(), &names);
+                    if rng.one_in(3) {
+                        *job = draw_job(rng, job.name.as_str(), &names);
                     }
                 }
-                let jobs = jobs.iter().filter(|_| !chance.one_in(6)).cloned().collect();
-                Arc::new(Definition { jobs, ..Arc::unwrap_or_clone(definitions::draw(chance, &names)) })
+                let jobs = jobs.iter().filter(|_| !rng.one_in(6)).cloned().collect();
+                Arc::new(Definition { jobs, ..Arc::unwrap_or_clone(definitions::draw(rng, &names)) })
             });
             traits.definition = Some(definition.clone());
         }
     }
 }
 
-fn draw_job(chance: &mut Chance, name: &str, services: &[&str]) -> JobDefinition {
+fn draw_job(rng: &mut Rng, name: &str, services: &[&str]) -> JobDefinition {
     JobDefinition {
         name: name.parse().expect("a valid name"),
         line: 1,
-        service: chance.pick(services).parse().expect("a valid name"),
+        service: rng.pick(services).parse().expect("a valid name"),
         command: vec![name.to_owned()],
         // The simulated calendar reads a period in place of a cron expression.
-        schedule: Schedule { cron: chance.pick(&PERIODS).to_string(), zone: "UTC".into() },
+        schedule: Schedule { cron: rng.pick(&PERIODS).to_string(), zone: "UTC".into() },
         timeout: Duration::from_secs(60),
     }
 }

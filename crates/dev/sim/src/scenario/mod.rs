@@ -1,7 +1,7 @@
-//! What happens in one run: a fleet, its services and releases, and a list of what people do and what goes wrong, each with its moment.
+//! The input of one run: a fleet, its services and releases, and a timed list of operator actions and faults.
 //!
-//! All that has a name is drawn here, before anything runs, so that a failure can be played again without some of it. What has no name (how
-//! long each message takes) is drawn while it runs, from the same seed.
+//! The items are generated before the run, so that a failure can be replayed with only some of them. Noise, such as
+//! message latency, is drawn during the run from the same seed.
 
 mod advice;
 mod database;
@@ -19,22 +19,20 @@ use model::{Policy, Release, Schema};
 
 pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
-pub(crate) use self::item::{AMID, BLOWS, Blow, ITEMS, Item, Length, Work, blow_word, item_word};
+pub(crate) use self::item::{ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label};
 pub(crate) use self::jobs::JobEvent;
 use crate::{At, HostNo, ServiceNo};
 
-/// One run.
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
-    /// What it was drawn from, and what the rest is drawn from.
+    /// The seed of the scenario and of its noise.
     pub(crate) seed: u64,
-    /// Hosts at the beginning.
+    /// The initial number of hosts.
     pub(crate) hosts: usize,
-    /// Its services. Each host declares all of them.
+    /// Each host declares all services.
     pub(crate) services: Vec<Service>,
-    /// What happens, in order of time.
+    /// Sorted by time.
     pub(crate) items: Vec<(At, Item)>,
-    /// What is drawn while it runs.
     pub(crate) noise: Noise,
     /// The database that all services share. Without it, each has its own, and only plain migrations.
     pub(crate) database: Option<Database>,
@@ -46,10 +44,8 @@ pub(crate) struct Scenario {
     pub(crate) has_jobs: bool,
 }
 
-/// A service.
 #[derive(Debug, Clone)]
 pub(crate) struct Service {
-    /// Its name.
     pub(crate) name: &'static str,
     /// Behind a balancer.
     pub(crate) headful: bool,
@@ -62,79 +58,74 @@ pub(crate) struct Service {
     pub(crate) singleton: bool,
     /// Its instances on each host.
     pub(crate) instances: u32,
-    /// How many of them change at a time; none: all.
+    /// How many instances change at a time. `None` means all.
     pub(crate) instances_at_once: Option<u32>,
-    /// The only instance on which a release's illness shows; none: on all.
-    pub(crate) frail: Option<u32>,
-    /// It is probed.
+    /// The only instance that a release's defect affects. `None` means all.
+    pub(crate) faulty_instance: Option<u32>,
+    /// Whether it has a health probe.
     pub(crate) probe: bool,
-    /// How it is rolled at first, and what `policy set` changes to.
+    /// The initial policy, followed by those for `policy set`.
     pub(crate) policies: Vec<Policy>,
-    /// Its releases.
-    pub(crate) releases: Vec<Traits>,
+    pub(crate) releases: Vec<ReleaseSpec>,
     /// How long requests are in flight when a host leaves.
-    pub(crate) drain: Length,
+    pub(crate) drain: Millis,
 }
 
 /// How a release behaves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Traits {
-    /// Its name.
+pub(crate) struct ReleaseSpec {
     pub(crate) id: &'static str,
-    /// Its migration; none brings none.
     pub(crate) migration: Option<Migration>,
-    /// From its start until it is healthy.
-    pub(crate) healthy_after: Length,
-    /// What is wrong with it, and where: on every host where none is named.
-    pub(crate) ill: Option<(Ill, Option<HostNo>)>,
-    /// It ignores SIGTERM.
-    pub(crate) deaf: bool,
+    /// The time from its start until it is healthy.
+    pub(crate) healthy_after: Millis,
+    /// Its defect, and the affected host. `None` means every host.
+    pub(crate) defect: Option<(Defect, Option<HostNo>)>,
+    pub(crate) ignores_sigterm: bool,
     /// Its `[schema]`.
     pub(crate) schema: Option<Schema>,
     /// The services that it defines.
     pub(crate) definition: Option<std::sync::Arc<model::definition::Definition>>,
 }
 
-/// What can be wrong with a release.
+/// A defect of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ill {
+pub(crate) enum Defect {
     /// It exits at once.
     Exits,
     /// It exits some time after its start.
-    ExitsLater(Length),
+    ExitsLater(Millis),
     /// It never answers its probe.
     NeverHealthy,
-    /// It falls sick some time after it was healthy.
-    FallsSick(Length),
-    /// Its probe passes, and the balancer finds it unhealthy all the same.
-    Sick,
+    /// It becomes unhealthy some time after it was healthy.
+    TurnsUnhealthy(Millis),
+    /// Its probe passes, but the balancer's health check fails.
+    FailsBalancerCheck,
     /// It cannot be executed.
     NoExec,
 }
 
-/// A migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Migration {
-    /// How long it takes; longer than its deadline where it hangs.
-    pub(crate) takes: Length,
+    /// Its duration, which exceeds the deadline if it hangs.
+    pub(crate) takes: Millis,
     /// Its exit code.
     pub(crate) code: i32,
-    /// The only host where that is so; elsewhere it ends well, and soon.
+    /// The only host to which this applies. On the others, it succeeds at once.
     pub(crate) only: Option<HostNo>,
 }
 
-/// What is drawn while it runs.
+/// The parameters of the randomness during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Noise {
-    /// Longest way of a message, in milliseconds.
+    /// The maximum message latency, in milliseconds.
     pub(crate) message: u64,
-    /// Messages of a thousand that are lost.
+    /// Lost messages, per thousand.
     pub(crate) lost: u64,
-    /// Proposals of a thousand that arrive a second time, much later.
+    /// Proposals that arrive again much later, per thousand.
     pub(crate) twice: u64,
-    /// Proposals of a thousand that arrive much later than they were sent.
+    /// Proposals with a long delay, per thousand.
     pub(crate) late: u64,
-    /// Longest time of a call to the outside, in milliseconds.
+    /// The maximum latency of an external call, in milliseconds.
     pub(crate) call: u64,
     /// Log entries between two snapshots.
     pub(crate) snapshot: u64,
@@ -143,13 +134,12 @@ pub(crate) struct Noise {
 }
 
 impl Noise {
-    /// Everything works, and takes a little time.
-    pub(crate) const CALM: Self =
+    /// No faults, and low latency.
+    pub(crate) const FAULT_FREE: Self =
         Self { message: 3, lost: 0, twice: 0, late: 0, call: 5, snapshot: 200, drift: 0 };
 }
 
-impl Traits {
-    /// What a host stages.
+impl ReleaseSpec {
     #[must_use]
     pub(crate) fn release(&self) -> Release {
         let id = self.id.parse().unwrap_or_else(|_| unreachable!("the simulator's names are valid"));
@@ -163,36 +153,35 @@ impl Traits {
         }
     }
 
-    /// What is wrong with it on this host.
     #[must_use]
-    pub(crate) fn ill_on(&self, host: HostNo) -> Option<Ill> {
-        self.ill.filter(|(_, only)| only.is_none_or(|only| only == host)).map(|(ill, _)| ill)
+    pub(crate) fn defect_on(&self, host: HostNo) -> Option<Defect> {
+        self.defect.filter(|(_, only)| only.is_none_or(|only| only == host)).map(|(defect, _)| defect)
     }
 
-    /// How long its migration takes on this host, and with which code it ends.
+    /// The duration and exit code of its migration on this host.
     #[must_use]
-    pub(crate) fn migrates_on(&self, host: HostNo) -> (Length, i32) {
+    pub(crate) fn migrates_on(&self, host: HostNo) -> (Millis, i32) {
         match self.migration {
             Some(migration) if migration.only.is_none_or(|only| only == host) => {
                 (migration.takes, migration.code)
             }
-            _ => (Length(0), 0),
+            _ => (Millis(0), 0),
         }
     }
 
-    /// Whether its migration ends well everywhere, if it has one, and in time.
+    /// Whether its migration, if any, succeeds in time on every host.
     #[must_use]
-    pub(crate) fn migrates_well(&self, policy: &Policy) -> bool {
+    pub(crate) fn migration_succeeds(&self, policy: &Policy) -> bool {
         self.migration.is_none_or(|migration| {
             migration.code == 0 && migration.takes.ms() < ms(policy.deadlines.migrate) / 2
         })
     }
 
-    /// Whether nothing is wrong with it on this host, so that nothing there may condemn it.
+    /// Whether it works on this host, which must therefore never cause its quarantine.
     #[must_use]
     pub(crate) fn is_good_on(&self, host: HostNo, policy: &Policy) -> bool {
         let (takes, code) = self.migrates_on(host);
-        self.ill_on(host).is_none()
+        self.defect_on(host).is_none()
             && code == 0
             && takes.ms() < ms(policy.deadlines.migrate) / 2
             && self.healthy_after.ms() < ms(policy.deadlines.healthy) / 2
@@ -200,14 +189,14 @@ impl Traits {
 }
 
 impl Scenario {
-    /// The same without the items that are not named.
+    /// A copy with only these items.
     #[must_use]
     pub(crate) fn only(&self, items: &[usize]) -> Self {
         let kept = self.items.iter().enumerate().filter(|(number, _)| items.contains(number));
         Self { items: kept.map(|(_, item)| item.clone()).collect(), ..self.clone() }
     }
 
-    /// When the last of its faults is over.
+    /// The time at which the last fault ends.
     #[must_use]
     pub(crate) fn ends(&self) -> At {
         self.items.iter().map(|(at, item)| at + item.lasts()).max().unwrap_or_default()
@@ -225,7 +214,6 @@ impl Scenario {
         self.database.as_ref().is_some_and(|database| database.backup_hosts.contains(&(host % 2, service)))
     }
 
-    /// The service, by its place.
     #[must_use]
     pub(crate) fn service(&self, service: ServiceNo) -> &Service {
         &self.services[service]

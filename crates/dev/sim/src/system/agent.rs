@@ -68,7 +68,7 @@ impl World {
             after: names.windows(2).map(|pair| (pair[1].clone(), [pair[0].clone()].into())).collect(),
             verdicts: BTreeMap::new(),
         });
-        self.tell(|| format!("h{host} starts its agent"));
+        self.trace(|| format!("h{host} starts its agent"));
         self.require(self.fleet.level <= level, "P16", || {
             format!("the agent of h{host} is below the fleet level")
         });
@@ -83,10 +83,10 @@ impl World {
     }
 
     /// Runs `task` later, unless the agent ends first.
-    pub(super) fn later_in_run(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn schedule_in_run(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         let current = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
         let Some(run) = current(self) else { return };
-        self.later(ms, move |world| {
+        self.schedule(ms, move |world| {
             if current(world) == Some(run) {
                 task(world);
             }
@@ -137,7 +137,7 @@ impl World {
         if self.nodes[host].agent.as_ref().is_some_and(is_behind) && self.reaches_leader(host) {
             let assignment = self.fleet.assignment(&self.cluster.names[host]);
             let latency = self.latency();
-            self.later_in_run(host, latency, move |world| world.assign(host, assignment));
+            self.schedule_in_run(host, latency, move |world| world.assign(host, assignment));
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
         });
         let id = release.id.clone();
         let takes = self.latency();
-        self.later_in_run(host, takes, move |world| {
+        self.schedule_in_run(host, takes, move |world| {
             world.update_agent(host, |agent| drop(agent.verdicts.insert(id, verdict)));
         });
     }
@@ -185,7 +185,7 @@ impl World {
     fn verify(&mut self, system: SystemNo) -> Result<(), String> {
         let system = self.scenario.systems[system];
         if system.flaw == Some(Flaw::Wrong) || system.level < self.fleet.level {
-            self.met("wrong system");
+            self.hit("wrong system");
             return Err("it is for another host, or its agent is too old".into());
         }
         Ok(())
@@ -194,7 +194,7 @@ impl World {
     pub(super) fn wake_agent(&mut self, host: HostNo) {
         if self.nodes[host].agent.as_mut().is_some_and(|agent| !std::mem::replace(&mut agent.is_woken, true))
         {
-            self.later_in_run(host, 10, move |world| world.step_agent(host));
+            self.schedule_in_run(host, 10, move |world| world.step_agent(host));
         }
     }
 
@@ -225,7 +225,7 @@ impl World {
             let Some(agent) = &mut self.nodes[host].agent else { return };
             let fence = agent.machine.suspension(&self.scenario.services[service]);
             if agent.drivers[service].suspension.replace(fence) != Some(fence) {
-                self.later_in_run(host, 15, move |world| world.feed(host, service, Event::Suspend(fence)));
+                self.schedule_in_run(host, 15, move |world| world.feed(host, service, Event::Suspend(fence)));
             }
         }
     }
@@ -238,21 +238,22 @@ impl World {
                 self.wrote(host);
             }
             Effect::CreateTrial(trial) => {
-                self.tell(|| format!("h{host} begins {:?}", trial.plan));
+                self.trace(|| format!("h{host} begins {:?}", trial.plan));
                 self.check_new_trial(host, &trial);
-                (self.nodes[host].guard, self.nodes[host].trial) = (None, Some(*trial));
+                self.nodes[host].guard = None;
+                self.nodes[host].trial = Some(*trial);
                 self.wrote(host);
                 self.wake_agent(host);
             }
             Effect::Signal(signal) => {
                 self.nodes[host].signal = Some(signal);
                 self.wrote(host);
-                self.later_in_boot(host, 20, move |world| world.step_guard(host, None));
+                self.schedule_in_boot(host, 20, move |world| world.step_guard(host, None));
             }
-            Effect::StartGuard => self.later_in_boot(host, 50, move |world| world.start_guard(host)),
+            Effect::StartGuard => self.schedule_in_boot(host, 50, move |world| world.start_guard(host)),
             Effect::Prepare(fence, goal) => {
                 let takes = self.latency();
-                self.later_in_run(host, takes, move |world| {
+                self.schedule_in_run(host, takes, move |world| {
                     let plan = world.prepare(host, goal);
                     world.update_agent(host, |agent| agent.machine.prepared(fence, plan));
                 });
@@ -317,7 +318,7 @@ impl World {
         if result.is_ok() {
             node.history.witnessed = Some(node.running);
         }
-        self.later_in_run(host, takes, move |world| {
+        self.schedule_in_run(host, takes, move |world| {
             let now = world.now(host);
             world.update_agent(host, |agent| agent.machine.witnessed(fence, step, result, now));
         });

@@ -13,9 +13,9 @@ use super::World;
 use crate::{At, HostNo, gates::Moment};
 
 const SILENT_AFTER: Duration = Duration::from_secs(4);
-/// Between two status reports, and between two looks at deadlines, in milliseconds.
+/// The interval of status reports and deadline checks, in milliseconds.
 const TICK: u64 = 1000;
-/// Entries within so many milliseconds share one plan and one assignment.
+/// Entries within this many milliseconds share one plan and one assignment.
 const BATCH: u64 = 150;
 
 #[derive(Default)]
@@ -58,11 +58,11 @@ impl World {
     pub(super) fn tick(&mut self) {
         let now = Timestamp(self.at);
         if self.leader().is_none() {
-            let able: Vec<HostNo> =
+            let candidates: Vec<HostNo> =
                 self.cluster.voters.iter().copied().filter(|it| self.can_lead(*it)).collect();
-            let elected = (!able.is_empty()).then(|| *self.chance.pick(&able));
+            let elected = (!candidates.is_empty()).then(|| *self.rng.pick(&candidates));
             self.cluster.leader = elected.map(|host| (host, Sightings::new(SILENT_AFTER, now)));
-            self.cluster.moment.reign += 1;
+            self.cluster.moment.term += 1;
             self.cluster.wake = 0;
         }
         for host in 0..self.nodes.len() {
@@ -86,7 +86,7 @@ impl World {
         if self.cluster.wake <= self.at {
             self.plan_soon();
         }
-        self.later(TICK, Self::tick);
+        self.schedule(TICK, Self::tick);
     }
 
     /// Proposes until the fleet answers. A proposal on its way can outlive its agent.
@@ -100,14 +100,14 @@ impl World {
         let sender = run(self);
         let is_sent = self.reaches_leader(host);
         let takes = if is_sent { self.latency() } else { TICK / 2 };
-        self.later(takes, move |world| {
+        self.schedule(takes, move |world| {
             let is_alive = run(world) == sender;
             // A real agent enrols again after a late enrolment of an earlier run, which `world` covers.
             if is_sent && world.leader().is_some() && (is_alive || !matches!(act, Act::Enrol(_))) {
                 let is_accepted = !matches!(world.commit(act), Reply::Refused(_));
                 let back = world.latency();
                 if is_alive {
-                    world.later_in_run(host, back, move |world| answered(world, is_accepted));
+                    world.schedule_in_run(host, back, move |world| answered(world, is_accepted));
                 }
             } else if is_alive {
                 world.propose(host, act, answered);
@@ -122,7 +122,7 @@ impl World {
         let before = self.gates.is_some().then(|| self.fleet.clone());
         let reply = self.fleet.apply(revision, &command);
         self.committed.push(command.clone());
-        self.tell(|| {
+        self.trace(|| {
             format!("#{revision} {} -> {reply:?}", serde_json::to_string(&command.act).unwrap_or_default())
         });
         self.check_entry();
@@ -134,7 +134,7 @@ impl World {
     fn plan_soon(&mut self) {
         self.cluster.is_idle = false;
         if !std::mem::replace(&mut self.cluster.is_plan_due, true) {
-            self.later(BATCH, |world| {
+            self.schedule(BATCH, |world| {
                 world.cluster.is_plan_due = false;
                 world.plan();
                 (0..world.nodes.len()).for_each(|host| world.send_assignment(host));

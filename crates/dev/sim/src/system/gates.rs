@@ -25,9 +25,9 @@ impl World {
             return;
         }
         for service in self.fleet.services.keys().cloned().collect::<Vec<_>>() {
-            if !self.chance.one_in(4) {
+            if !self.rng.one_in(4) {
                 let mut policy = self.fleet.services[&service].policy.clone();
-                add_gates(&mut self.chance, &mut policy);
+                add_gates(&mut self.rng, &mut policy);
                 self.commit(Act::Ask {
                     service,
                     by: operator("ann"),
@@ -36,16 +36,16 @@ impl World {
             }
         }
         for _ in 0..16 {
-            let after = self.chance.below(NOISY_FOR / 2);
-            let action = Action::draw(&mut self.chance);
-            self.later(after, move |world| world.act_on_gates(action));
+            let after = self.rng.below(NOISY_FOR / 2);
+            let action = Action::draw(&mut self.rng);
+            self.schedule(after, move |world| world.act_on_gates(action));
         }
-        for _ in 0..self.chance.below(6) {
-            let after = self.chance.below(NOISY_FOR);
-            let action = Action::draw_incident(&mut self.chance);
-            self.later(after, move |world| world.act_on_gates(action));
+        for _ in 0..self.rng.below(6) {
+            let after = self.rng.below(NOISY_FOR);
+            let action = Action::draw_incident(&mut self.rng);
+            self.schedule(after, move |world| world.act_on_gates(action));
         }
-        self.later(NOISY_FOR, |world| world.gates.iter_mut().for_each(|gates| gates.sources.is_calm = true));
+        self.schedule(NOISY_FOR, |world| world.gates.iter_mut().for_each(|gates| gates.sources.faults_ended = true));
     }
 
     pub(super) fn act_on_gates(&mut self, action: Action) {

@@ -47,23 +47,23 @@ impl World {
         if has_changed {
             let trial = process.guard.trial().clone();
             node.guard.take_if(|_| trial.outcome().is_some());
-            self.tell(|| format!("h{host} guard: {:?} {:?} {:?}", trial.stage, trial.fault, trial.damage));
+            self.trace(|| format!("h{host} guard: {:?} {:?} {:?}", trial.stage, trial.fault, trial.damage));
             self.check_record(host, &trial);
             self.nodes[host].trial = Some(trial);
             self.wrote(host);
             self.wake_agent(host);
         }
         if let Some(action) = action {
-            let takes = self.chance.between(10, 300);
-            self.later_in_action(host, takes, move |world| world.perform(host, &action));
+            let takes = self.rng.between(10, 300);
+            self.schedule_in_action(host, takes, move |world| world.perform(host, &action));
         }
     }
 
     /// Runs `task` later, unless the guard dies first.
-    fn later_in_action(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    fn schedule_in_action(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         let current = move |world: &Self| world.nodes[host].guard.as_ref().and_then(|guard| guard.action);
         let Some(action) = current(self) else { return };
-        self.later(ms, move |world| {
+        self.schedule(ms, move |world| {
             if current(world) == Some(action) {
                 task(world);
             }
@@ -73,16 +73,16 @@ impl World {
     fn perform(&mut self, host: HostNo, action: &Action) {
         let Some(trial) = self.nodes[host].trial.clone() else { return };
         self.check_action(host, &trial, action);
-        let mut takes = self.chance.between(10, 300);
+        let mut takes = self.rng.between(10, 300);
         let result = match action {
             Action::Reboot { .. } => return self.reboot(host),
             Action::RestartAgent => {
                 self.kill_agent(host);
-                self.later_in_boot(host, 100, move |world| world.start_agent(host));
+                self.schedule_in_boot(host, 100, move |world| world.start_agent(host));
                 ActionResult::Done
             }
             _ if self.at < self.nodes[host].lock_busy_until => {
-                self.met("busy lock");
+                self.hit("busy lock");
                 self.nodes[host].history.undo_was_blocked |= trial.fault.is_some();
                 ActionResult::Busy
             }
@@ -98,13 +98,14 @@ impl World {
             }
             Action::SetDefault(system) => {
                 // The step can fail after it has taken effect.
-                (self.nodes[host].default, self.nodes[host].once) = (number(system), None);
+                self.nodes[host].default = number(system);
+                self.nodes[host].once = None;
                 let fails = self.flaw_of(host, number(system)) == Some(Flaw::BootLoader);
                 if fails { failed("the boot loader step failed") } else { ActionResult::Done }
             }
         };
         self.wrote(host);
-        self.later_in_action(host, takes, move |world| world.step_guard(host, Some(result)));
+        self.schedule_in_action(host, takes, move |world| world.step_guard(host, Some(result)));
     }
 
     fn activate(&mut self, host: HostNo, system: SystemNo) -> ActionResult {

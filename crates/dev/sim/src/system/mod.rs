@@ -1,4 +1,5 @@
-//! Fleets that take system releases: the shipped fleet machine, planner, system machine, guard and host machines on simulated hosts.
+//! Fleets that take system releases: the shipped fleet machine, planner, system machine, guard and host machines on
+//! simulated hosts.
 //!
 //! Services, the balancer and the log are simpler than in `world`, so that a seed spends its time on system changes.
 
@@ -27,10 +28,10 @@ use self::{
     scenario::{Crash, Scenario},
 };
 use crate::{
-    At, Chance, Coverage,
+    At, Rng, Coverage,
     coverage::Group,
     gates::Gates,
-    world::{Broken, Ended},
+    world::{Violation, RunResult},
 };
 
 /// A run with more events is in a loop that takes no time.
@@ -42,14 +43,14 @@ struct World {
     at: At,
     queue: BTreeMap<(At, u64), Task>,
     events: u64,
-    chance: Chance,
+    rng: Rng,
     scenario: Scenario,
     /// The name `@system`.
     system: ServiceName,
     fleet: Fleet,
     cluster: Cluster,
     nodes: Vec<Node>,
-    /// Crashes that are due after so many more writes.
+    /// Pending crashes, each with the number of writes until it occurs.
     crashes: Vec<(u64, Crash)>,
     /// Whether faults are being injected.
     is_faulty: bool,
@@ -57,23 +58,23 @@ struct World {
     gates: Option<Gates>,
     history: History,
     coverage: Coverage,
-    broken: Option<Broken>,
-    story: Option<Vec<String>>,
+    violation: Option<Violation>,
+    trace: Option<Vec<String>>,
     committed: Vec<Command>,
 }
 
-/// Plays one seed. With `narrates`, the result has a line for each step.
-pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
+/// Plays one seed. With `with_trace`, the result has a line for each step.
+pub(crate) fn run(seed: u64, has_gates: bool, with_trace: bool) -> RunResult {
     // New systems can then bring an agent with a higher level.
     model::fleet::support_next_level();
-    let mut chance = Chance::new(seed, 0);
-    let scenario = Scenario::draw(&mut chance);
+    let mut rng = Rng::new(seed, 0);
+    let scenario = Scenario::draw(&mut rng);
     let mut world = World {
         at: 0,
         queue: BTreeMap::new(),
         events: 0,
-        chance,
-        story: narrates.then(|| vec![format!("{scenario:?}")]),
+        rng,
+        trace: with_trace.then(|| vec![format!("{scenario:?}")]),
         cluster: Cluster::new(scenario.voters),
         scenario,
         system: ServiceName::system(),
@@ -86,7 +87,7 @@ pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
         history: History::default(),
         committed: Vec::new(),
         coverage: Coverage::default(),
-        broken: None,
+        violation: None,
     };
     world.begin();
     while !world.is_done
@@ -96,43 +97,44 @@ pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
         task(&mut world);
         world.require(world.events < MAX_EVENTS, "P10", || "the fleet is in a busy loop".into());
     }
-    Ended {
-        broken: world.broken,
+    RunResult {
+        violation: world.violation,
         coverage: world.gates.map_or(world.coverage, |gates| gates.coverage),
         rollouts: world.fleet.services.values().map(|service| service.rollouts.len() as u64).sum(),
         entries: world.fleet.revision.0,
         events: world.events,
         lasted: world.at,
-        story: world.story.unwrap_or_default(),
+        trace: world.trace.unwrap_or_default(),
         log: world.committed,
     }
 }
 
 impl World {
-    fn later(&mut self, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    fn schedule(&mut self, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         self.events += 1;
         self.queue.insert((self.at + ms, self.events), Box::new(task));
     }
 
     /// The travel time of a message, in milliseconds.
     fn latency(&mut self) -> u64 {
-        let is_slow = self.is_faulty && self.chance.per_mille(self.scenario.slow_messages);
-        self.chance.between(5, if is_slow { 7000 } else { 40 })
+        let is_slow = self.is_faulty && self.rng.per_mille(self.scenario.slow_messages);
+        self.rng.between(5, if is_slow { 7000 } else { 40 })
     }
 
-    fn tell(&mut self, text: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(format!("{:>4}.{:03} {}", self.at / 1000, self.at % 1000, text()));
+    fn trace(&mut self, text: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{:>4}.{:03} {}", self.at / 1000, self.at % 1000, text()));
         }
     }
 
-    fn met(&mut self, name: &'static str) {
-        self.coverage.met(Group::System, name);
+    fn hit(&mut self, name: &'static str) {
+        self.coverage.hit(Group::System, name);
     }
 
     fn require(&mut self, holds: bool, promise: &'static str, text: impl FnOnce() -> String) {
-        if !holds && self.broken.is_none() {
-            (self.broken, self.is_done) = (Some(Broken { promise, text: text(), at: self.at }), true);
+        if !holds && self.violation.is_none() {
+            self.violation = Some(Violation { promise, text: text(), at: self.at });
+            self.is_done = true;
         }
     }
 }

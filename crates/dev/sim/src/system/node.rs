@@ -98,9 +98,9 @@ impl World {
     }
 
     /// Runs `task` later, unless the machine goes down first.
-    pub(super) fn later_in_boot(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn schedule_in_boot(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         let boot = self.nodes[host].booted_at;
-        self.later(ms, move |world| {
+        self.schedule(ms, move |world| {
             if (world.nodes[host].power, world.nodes[host].booted_at) == (Power::Up, boot) {
                 task(world);
             }
@@ -108,17 +108,18 @@ impl World {
     }
 
     pub(super) fn power_off(&mut self, host: HostNo, power: Power) {
-        self.tell(|| format!("h{host} is {power:?}"));
+        self.trace(|| format!("h{host} is {power:?}"));
         self.kill_agent(host);
         let node = &mut self.nodes[host];
-        (node.power, node.guard) = (power, None);
+        node.power = power;
+        node.guard = None;
         node.services.iter_mut().for_each(Service::lose_processes);
     }
 
     pub(super) fn reboot(&mut self, host: HostNo) {
         self.power_off(host, Power::Booting);
-        let takes = self.chance.between(1000, 5000);
-        self.later(takes, move |world| world.boot(host));
+        let takes = self.rng.between(1000, 5000);
+        self.schedule(takes, move |world| world.boot(host));
     }
 
     fn boot(&mut self, host: HostNo) {
@@ -127,8 +128,11 @@ impl World {
             return;
         }
         let system = node.once.take().unwrap_or(node.default);
-        (node.power, node.booted_at, node.boot_id) = (Power::Up, self.at, self.at.to_string());
-        (node.kernel, node.has_leftover) = (self.scenario.systems[system].kernel, false);
+        node.power = Power::Up;
+        node.booted_at = self.at;
+        node.boot_id = self.at.to_string();
+        node.kernel = self.scenario.systems[system].kernel;
+        node.has_leftover = false;
         self.switch(host, system);
         match self.flaw(host) {
             Some(Flaw::Panics) if self.nodes[host].default == system => self.hang(host),
@@ -136,15 +140,15 @@ impl World {
             _ => (),
         }
         // The two units start in either order.
-        let guard = self.chance.below(300);
-        let agent = self.chance.below(300);
-        self.later_in_boot(host, guard, move |world| world.start_guard(host));
-        self.later_in_boot(host, agent, move |world| world.start_agent(host));
+        let guard = self.rng.below(300);
+        let agent = self.rng.below(300);
+        self.schedule_in_boot(host, guard, move |world| world.start_guard(host));
+        self.schedule_in_boot(host, agent, move |world| world.start_agent(host));
     }
 
     pub(super) fn switch(&mut self, host: HostNo, system: SystemNo) {
         let traits = self.scenario.systems[system];
-        self.tell(|| format!("h{host} runs system {system}: {traits:?}"));
+        self.trace(|| format!("h{host} runs system {system}: {traits:?}"));
         self.nodes[host].running = system;
         match self.flaw(host) {
             Some(Flaw::Leftover) => self.nodes[host].has_leftover = true,
@@ -156,8 +160,8 @@ impl World {
     fn hang(&mut self, host: HostNo) {
         self.check_loss(host);
         self.power_off(host, Power::Hung);
-        let noticed = self.chance.between(2000, 50_000);
-        self.later(noticed, move |world| world.rescue(host));
+        let noticed = self.rng.between(2000, 50_000);
+        self.schedule(noticed, move |world| world.rescue(host));
     }
 
     /// Follows each durable write of a system change. The caller must check that its process has survived.
@@ -176,24 +180,24 @@ impl World {
         if self.nodes[host].power != Power::Up {
             return;
         }
-        self.tell(|| format!("h{host} crashes: {crash:?}"));
+        self.trace(|| format!("h{host} crashes: {crash:?}"));
         match crash {
             Crash::Power => {
                 let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
-                stage.iter().for_each(|stage| self.met(super::checks::cut_word(stage)));
+                stage.iter().for_each(|stage| self.hit(super::checks::cut_label(stage)));
                 // Before the guard has run on the new kernel, this looks like a panic.
                 self.nodes[host].history.is_ambiguous |= stage == Some(Stage::Rebooting);
                 self.reboot(host);
             }
             Crash::Guard => {
                 self.nodes[host].guard = None;
-                self.later_in_boot(host, 500, move |world| world.start_guard(host));
+                self.schedule_in_boot(host, 500, move |world| world.start_guard(host));
             }
             Crash::Agent => {
                 self.kill_agent(host);
                 self.nodes[host].history.is_ambiguous = true;
-                let down = *self.chance.pick(&[100, 100, 2000, 20_000]);
-                self.later_in_boot(host, down, move |world| world.start_agent(host));
+                let down = *self.rng.pick(&[100, 100, 2000, 20_000]);
+                self.schedule_in_boot(host, down, move |world| world.start_agent(host));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The course of a seed: services are deployed, requests and faults are drawn, and then an operator lets the fleet settle.
+//! Drives a run: deploys the services, injects requests and faults, and then lets the fleet settle.
 
 use model::{
     Release, ServiceName,
@@ -22,7 +22,7 @@ use crate::{
 /// The time that a fleet without faults gets to settle, in milliseconds.
 const SETTLE_LIMIT: u64 = 600_000;
 /// The time after which the operator suspects the completed system, in milliseconds.
-const PATIENCE: u64 = 150_000;
+const SUSPECT_AFTER_MS: u64 = 150_000;
 
 impl World {
     fn operator(&self) -> Operator {
@@ -33,47 +33,47 @@ impl World {
         for _ in 0..self.scenario.hosts {
             self.add_node(OLD_IMAGE);
         }
-        self.later(300, Self::tick);
-        self.later(2000, |world| {
+        self.schedule(300, Self::tick);
+        self.schedule(2000, |world| {
             for name in world.fleet.services.keys().cloned().collect::<Vec<_>>() {
-                let policy = draw_policy(&mut world.chance);
+                let policy = draw_policy(&mut world.rng);
                 world.ask(&name, Request::SetPolicy { policy });
                 if !name.is_system() {
                     world.push(&name, release(name.as_str(), false));
                 }
             }
             // Most scripts should have a previous one to go back to.
-            if world.scenario.kind == Kind::Script && !world.chance.one_in(3) {
+            if world.scenario.kind == Kind::Script && !world.rng.one_in(3) {
                 let release = world.scenario.good_release();
                 world.push(&ServiceName::system(), release);
             }
-            world.settle(world.at, Self::disturb);
+            world.settle(world.at, Self::inject_faults);
         });
     }
 
-    fn disturb(&mut self) {
+    fn inject_faults(&mut self) {
         self.begin_gates();
         self.is_faulty = self.scenario.has_faults;
-        self.later(0, if self.events.is_multiple_of(6) { Self::draw_request } else { Self::push_system });
+        self.schedule(0, if self.events.is_multiple_of(6) { Self::draw_request } else { Self::push_system });
         let mut end = 0;
-        for _ in 0..self.chance.between(1, 5) {
-            let longest = *self.chance.pick(&[500, 4000, 16_000]);
-            end += self.chance.below(longest);
-            self.later(end, Self::draw_request);
+        for _ in 0..self.rng.between(1, 5) {
+            let longest = *self.rng.pick(&[500, 4000, 16_000]);
+            end += self.rng.below(longest);
+            self.schedule(end, Self::draw_request);
         }
         if self.is_faulty {
-            for _ in 0..self.chance.below(3) {
-                let at = self.chance.below(end + 3000);
-                self.later(at, Self::draw_fault);
+            for _ in 0..self.rng.below(3) {
+                let at = self.rng.below(end + 3000);
+                self.schedule(at, Self::draw_fault);
             }
             // The last one comes first. The others follow closely, to hit the way back.
-            for writes in [8, 12, 40].into_iter().skip(self.chance.index(4)) {
-                let crash = *self.chance.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
-                self.crashes.push((self.chance.below(writes), crash));
+            for writes in [8, 12, 40].into_iter().skip(self.rng.index(4)) {
+                let crash = *self.rng.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
+                self.crashes.push((self.rng.below(writes), crash));
             }
         }
-        self.later(end + 3000, |world| {
-            world.tell(|| "the calm begins".into());
+        self.schedule(end + 3000, |world| {
+            world.trace(|| "all faults end".into());
             world.is_faulty = false;
             world.settle(world.at, Self::finish);
         });
@@ -84,7 +84,7 @@ impl World {
         self.crashes.clear();
         self.check_converged();
         // An alarm or a person may stop even a good release.
-        if self.gates.is_some() || !self.chance.one_in(5) {
+        if self.gates.is_some() || !self.rng.one_in(5) {
             self.is_done = true;
             return;
         }
@@ -105,29 +105,30 @@ impl World {
     }
 
     fn push(&mut self, service: &ServiceName, release: Release) {
-        let (provenance, options) = Default::default();
+        let provenance = Default::default();
+        let options = PushOptions::default();
         self.ask(service, Request::Push { release, policy: None, provenance, options });
     }
 
     fn push_system(&mut self) {
         let current = self.nodes.get(1).map_or(OLD_IMAGE, |node| node.default);
-        let release = self.scenario.draw_release(&mut self.chance, current);
+        let release = self.scenario.draw_release(&mut self.rng, current);
         self.push(&ServiceName::system(), release);
     }
 
     fn draw_request(&mut self) {
         let system = self.system.clone();
-        let service = self.chance.pick(&self.scenario.services).clone();
-        let host = self.chance.pick(&self.cluster.names).clone();
-        match self.chance.below(24) {
+        let service = self.rng.pick(&self.scenario.services).clone();
+        let host = self.rng.pick(&self.cluster.names).clone();
+        match self.rng.below(24) {
             0..=4 => self.push_system(),
             5..=8 => {
-                let release = release(&format!("{service}-{}", self.events), self.chance.one_in(2));
+                let release = release(&format!("{service}-{}", self.events), self.rng.one_in(2));
                 self.push(&service, release);
                 // A paused rollout lets the system go first.
-                if self.chance.one_in(3) {
-                    let after = self.chance.below(4000);
-                    self.later(after, move |world| world.ask(&service, Request::Pause));
+                if self.rng.one_in(3) {
+                    let after = self.rng.below(4000);
+                    self.schedule(after, move |world| world.ask(&service, Request::Pause));
                 }
             }
             9 => self.ask(&system, Request::Reboot(Reboot::Always)),
@@ -163,17 +164,17 @@ impl World {
 
     fn draw_fault(&mut self) {
         let on_trial = self.nodes.iter().position(|node| node.ledger.change.is_some());
-        let host = on_trial.filter(|_| self.chance.one_in(2)).unwrap_or(self.chance.index(self.nodes.len()));
-        let until = self.at + self.chance.pick(&[2000, 8000, 40_000]);
+        let host = on_trial.filter(|_| self.rng.one_in(2)).unwrap_or(self.rng.index(self.nodes.len()));
+        let until = self.at + self.rng.pick(&[2000, 8000, 40_000]);
         let is_nixos = self.scenario.kind == Kind::Nixos;
-        match self.chance.below(8) {
+        match self.rng.below(8) {
             0 => self.crash(host, Crash::Power),
             1 => self.crash(host, Crash::Agent),
             2 => drop(self.replace(host)),
             3 if is_nixos => self.nodes[host].lock_busy_until = until,
             4 if is_nixos => self.drift(host),
             _ => {
-                self.tell(|| format!("h{host} is cut off until {until}"));
+                self.trace(|| format!("h{host} is cut off until {until}"));
                 self.nodes[host].cut_off_until = until;
             }
         }
@@ -183,8 +184,9 @@ impl World {
         let is_granted =
             self.fleet.hosts.get(&self.cluster.names[host]).is_some_and(|it| it.system_change().is_some());
         if self.nodes[host].power == Power::Up && !is_granted {
-            self.met("drift");
-            (self.nodes[host].default, self.nodes[host].has_drifted) = (NEW_IMAGE, true);
+            self.hit("drift");
+            self.nodes[host].default = NEW_IMAGE;
+            self.nodes[host].has_drifted = true;
             self.switch(host, NEW_IMAGE);
         }
     }
@@ -199,7 +201,7 @@ impl World {
         {
             return false;
         }
-        self.met("replaced");
+        self.hit("replaced");
         self.power_off(host, Power::Terminated);
         self.commit(Act::Depart { host: self.cluster.names[host].clone(), evidence: Evidence::Terminated });
         let new = self.add_node(NEW_IMAGE);
@@ -209,13 +211,13 @@ impl World {
 
     /// Replaces or resets a machine that hangs.
     pub(super) fn rescue(&mut self, host: HostNo) {
-        if self.nodes[host].power == Power::Hung && (self.chance.one_in(3) || !self.replace(host)) {
+        if self.nodes[host].power == Power::Hung && (self.rng.one_in(3) || !self.replace(host)) {
             self.repair(host);
         }
     }
 
     fn repair(&mut self, host: HostNo) {
-        self.tell(|| format!("h{host} is repaired at its console"));
+        self.trace(|| format!("h{host} is repaired at its console"));
         let node = &mut self.nodes[host];
         node.repaired.push(node.default);
         self.reboot(host);
@@ -241,16 +243,16 @@ impl World {
                 self.repair(host);
             }
         }
-        if since + PATIENCE < self.at {
+        if since + SUSPECT_AFTER_MS < self.at {
             self.recover_from_bad_system();
         }
         for (service, request) in self.remedies() {
             self.ask(&service, request);
         }
-        if self.gates.is_some() && self.chance.one_in(4) {
+        if self.gates.is_some() && self.rng.one_in(4) {
             self.act_on_gates(Action::FollowHolds);
         }
-        self.later(900, move |world| world.settle(since, next));
+        self.schedule(900, move |world| world.settle(since, next));
     }
 
     /// A bad system can complete if its hosts were drained, or repaired at the console. New hosts then fail on it.
@@ -260,7 +262,7 @@ impl World {
         let mut systems = (0..self.nodes.len()).filter_map(|host| self.scenario.system_of(completed, host));
         if systems.any(|system| self.scenario.systems[system].flaw.is_some()) {
             // There may be no earlier system, or its agent may be too old by now.
-            if self.chance.one_in(2) {
+            if self.rng.one_in(2) {
                 return self.ask(&ServiceName::system(), Request::Revert(Revert::default()));
             }
             let fix = self.scenario.good_release();
@@ -291,11 +293,11 @@ impl World {
                     let Some(target) = &active.target else { continue };
                     Request::ResolveMigration { release: target.id.clone(), verdict: Verdict::Succeeded }
                 }
-                RolloutPhase::Halted { .. } if self.chance.one_in(4) => Request::Resume,
+                RolloutPhase::Halted { .. } if self.rng.one_in(4) => Request::Resume,
                 RolloutPhase::Halted { .. } => Request::Abort {
-                    leave: (name.is_system() || active.goes_back()) && self.chance.one_in(4),
+                    leave: (name.is_system() || active.goes_back()) && self.rng.one_in(4),
                 },
-                _ if active.paused.is_some() && self.chance.one_in(4) => Request::Resume,
+                _ if active.paused.is_some() && self.rng.one_in(4) => Request::Resume,
                 _ => continue,
             };
             requests.push((name.clone(), request));
@@ -305,7 +307,7 @@ impl World {
                 Why::MigrationUnknown { release, .. } => {
                     Request::ResolveMigration { release: release.clone(), verdict: Verdict::Succeeded }
                 }
-                Why::NoHosts if self.chance.one_in(8) => Request::Abort { leave: false },
+                Why::NoHosts if self.rng.one_in(8) => Request::Abort { leave: false },
                 _ => continue,
             };
             requests.push((hold.service.clone(), request));

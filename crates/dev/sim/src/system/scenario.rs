@@ -9,9 +9,9 @@ use model::{
     system::Kind,
 };
 
-use crate::{Chance, coverage::words};
+use crate::{Rng, coverage::labels};
 
-/// A system's place in [`Scenario::systems`]. Its name is this number.
+/// An index into [`Scenario::systems`], which is also the system's name.
 pub(super) type SystemNo = usize;
 
 /// The system of the first hosts.
@@ -42,8 +42,8 @@ pub(super) enum Flaw {
     Wrong,
 }
 
-words! {
-    pub(super) fn flaw_word(Flaw), FLAWS:
+labels! {
+    pub(super) fn flaw_label(Flaw), FLAWS:
     Flaw::Network => "broken network",
     Flaw::Leftover => "leftover",
     Flaw::LockedOut => "locked out",
@@ -81,7 +81,7 @@ pub(super) struct Scenario {
     /// The first is behind a balancer. The second starts after it.
     pub(super) services: Vec<ServiceName>,
     pub(super) always_drains: bool,
-    /// Without faults of the surroundings, the result of each trial is known.
+    /// Without infrastructure failures, the result of each trial is known.
     pub(super) has_faults: bool,
     /// Per thousand.
     pub(super) slow_messages: u64,
@@ -105,14 +105,14 @@ pub(super) fn number(system: &str) -> SystemNo {
     system.parse().expect("systems are named by their number")
 }
 
-pub(super) fn draw_policy(chance: &mut Chance) -> Policy {
-    let mut one_or_two = |odds| NonZeroU32::MIN.saturating_add(chance.one_in(odds).into());
+pub(super) fn draw_policy(rng: &mut Rng) -> Policy {
+    let mut one_or_two = |odds| NonZeroU32::MIN.saturating_add(rng.one_in(odds).into());
     let limit = Duration::from_secs(4);
     Policy {
         max_unavailable: one_or_two(2),
         canary: one_or_two(4),
-        failure_tolerance: chance.one_in(8).into(),
-        on_failure: if chance.one_in(6) { OnFailure::Pause } else { OnFailure::Rollback },
+        failure_tolerance: rng.one_in(8).into(),
+        on_failure: if rng.one_in(6) { OnFailure::Pause } else { OnFailure::Rollback },
         soak: Duration::from_millis(SOAK),
         stop_grace: Duration::from_secs(1),
         deadlines: Deadlines {
@@ -127,24 +127,24 @@ pub(super) fn draw_policy(chance: &mut Chance) -> Policy {
 }
 
 impl Scenario {
-    pub(super) fn draw(chance: &mut Chance) -> Self {
-        let (hosts, voters) = *chance.pick(&[(1, 1), (2, 1), (2, 2), (3, 1), (3, 3), (3, 3), (4, 3)]);
-        let services = ["web", "worker"].into_iter().take(1 + usize::from(chance.one_in(3)));
+    pub(super) fn draw(rng: &mut Rng) -> Self {
+        let (hosts, voters) = *rng.pick(&[(1, 1), (2, 1), (2, 2), (3, 1), (3, 3), (3, 3), (4, 3)]);
+        let services = ["web", "worker"].into_iter().take(1 + usize::from(rng.one_in(3)));
         let image = |level| System { flaw: None, kernel: 0, level };
         Self {
-            kind: if chance.one_in(4) { Kind::Script } else { Kind::Nixos },
+            kind: if rng.one_in(4) { Kind::Script } else { Kind::Nixos },
             hosts,
             voters,
             services: services.map(|name| name.parse().expect("a valid name")).collect(),
-            always_drains: !chance.one_in(3),
-            has_faults: !chance.one_in(4),
-            slow_messages: *chance.pick(&[0, 0, 20, 100]),
+            always_drains: !rng.one_in(3),
+            has_faults: !rng.one_in(4),
+            slow_messages: *rng.pick(&[0, 0, 20, 100]),
             systems: vec![image(SUPPORTED_LEVEL), image(SUPPORTED_LEVEL + 1)],
             indexes: BTreeMap::new(),
         }
     }
 
-    fn draw_system(&mut self, chance: &mut Chance) -> SystemNo {
+    fn draw_system(&mut self, rng: &mut Rng) -> SystemNo {
         use Flaw::{
             ActivationFails, ActivationHangs, BootLoader, BreaksService, Fatal, Leftover, LockedOut,
             LockedOutLate, Network, NoAgent, Panics, Wrong,
@@ -164,21 +164,21 @@ impl Scenario {
             Fatal,
             Wrong,
         ];
-        let flaw = chance.per_mille(400).then(|| *chance.pick(&flaws));
+        let flaw = rng.per_mille(400).then(|| *rng.pick(&flaws));
         let next = self.systems.len();
         let last = self.systems[self.systems.len() - 1];
-        let kernel = if flaw == Some(Panics) || chance.one_in(4) { next } else { 0 };
-        let is_newer = chance.one_in(2) || next > NEW_IMAGE + 1 && last.level > SUPPORTED_LEVEL;
+        let kernel = if flaw == Some(Panics) || rng.one_in(4) { next } else { 0 };
+        let is_newer = rng.one_in(2) || next > NEW_IMAGE + 1 && last.level > SUPPORTED_LEVEL;
         self.systems.push(System { flaw, kernel, level: SUPPORTED_LEVEL + u32::from(is_newer) });
         next
     }
 
     /// A new release. In an index, the second role has another system, its `current` one, or none.
-    pub(super) fn draw_release(&mut self, chance: &mut Chance, current: SystemNo) -> Release {
-        let first = Some(self.draw_system(chance));
-        let second = match chance.below(8) {
+    pub(super) fn draw_release(&mut self, rng: &mut Rng, current: SystemNo) -> Release {
+        let first = Some(self.draw_system(rng));
+        let second = match rng.below(8) {
             _ if self.kind == Kind::Script => first,
-            0 | 1 => Some(self.draw_system(chance)),
+            0 | 1 => Some(self.draw_system(rng)),
             2 => Some(current),
             3 => None,
             _ => first,

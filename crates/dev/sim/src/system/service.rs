@@ -135,11 +135,11 @@ impl World {
         let status = driver.machine.status();
         if let Some(known) = agent.statuses.get_mut(name).filter(|known| **known != status) {
             known.clone_from(&status);
-            self.tell(|| format!("h{host} service {service}: {status:?}"));
+            self.trace(|| format!("h{host} service {service}: {status:?}"));
             self.wake_agent(host);
         }
         if let Some(due) = due {
-            self.later_in_run(host, due - self.at, move |world| {
+            self.schedule_in_run(host, due - self.at, move |world| {
                 if world.nodes[host].agent.as_ref().is_some_and(|agent| agent.drivers[service].wake == due) {
                     world.feed(host, service, Event::DeadlinePassed);
                 }
@@ -152,9 +152,9 @@ impl World {
                     &answer
                 {
                     let news = Event::ProcessChanged(seen.clone());
-                    self.later_in_run(host, CALL, move |world| world.feed(host, service, news));
+                    self.schedule_in_run(host, CALL, move |world| world.feed(host, service, news));
                 }
-                self.later_in_run(host, CALL, move |world| world.feed(host, service, answer));
+                self.schedule_in_run(host, CALL, move |world| world.feed(host, service, answer));
             }
         }
     }
@@ -231,11 +231,11 @@ impl World {
         match self.history.migrations.insert(release.clone(), fence) {
             Some(first) => self.require(first == fence, "P2", || format!("{release} migrates twice")),
             None => {
-                self.met("migration");
+                self.hit("migration");
                 self.nodes[host].services[service].migration =
                     Some((release, MigrationRun::Running { fence, pid: 2 }));
-                let takes = self.chance.between(100, 4000);
-                self.later_in_boot(host, takes, move |world| {
+                let takes = self.rng.between(100, 4000);
+                self.schedule_in_boot(host, takes, move |world| {
                     let here = &mut world.nodes[host].services[service];
                     here.end_migration(Exit::Code(0));
                     let event = Event::ProcessChanged(here.observe());

@@ -1,4 +1,4 @@
-//! The agents: one run after the other on each host, each with a host machine for every service.
+//! Hosts and their agents. Each run of an agent has a host machine for every service.
 
 use std::sync::Arc;
 
@@ -8,76 +8,74 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{From, Happening, Keeper, SPOTS, World, jobs::JobAgent};
+use super::{Origin, SimEvent, Keeper, SPOTS, World, jobs::JobAgent};
 use crate::{At, HostNo, clock::Clock};
 
-/// Between two words of a host to the leader, in milliseconds.
-const SIGHTING: u64 = 1_000;
-/// Between two tries to enrol, in milliseconds.
+/// The time between a host's status reports to the leader.
+const SIGHTING_INTERVAL_MS: u64 = 1_000;
+/// The delay between enrolment attempts, in milliseconds.
 const ENROL_PAUSE: u64 = 500;
-/// And after one that was refused.
+/// The delay after a refused enrolment, in milliseconds.
 const REFUSED_PAUSE: u64 = 5_000;
 
-/// A machine of the fleet, with all that is on it.
+/// A simulated host.
 pub(crate) struct HostSim {
     pub(crate) name: HostId,
     /// Identity of its state directory.
     pub(crate) state: String,
     pub(crate) clock: Clock,
-    /// The run of its agent, while it runs.
+    /// The running agent, if any.
     pub(crate) agent: Option<Agent>,
     /// Runs of its agent so far.
     pub(crate) runs: u64,
-    /// How many things freeze its agent now.
+    /// The number of active faults that freeze its agent.
     pub(crate) frozen: u32,
-    /// How many things freeze the whole host now.
+    /// The number of active faults that freeze the whole host.
     pub(crate) stopped: u32,
-    /// How many things keep its disk full now.
-    pub(crate) full: u32,
-    /// How much later than others it sees what is committed, in milliseconds.
-    pub(crate) laggard: u64,
-    /// It has power.
+    /// The number of active faults that fill its disk.
+    pub(crate) disk_full: u32,
+    /// The extra delay until it receives committed entries.
+    pub(crate) lag_ms: u64,
     pub(crate) power: bool,
-    /// When a leader heard of it last.
+    /// When a leader last heard from it.
     pub(crate) heard: Option<At>,
-    /// Times that it was booted.
     pub(crate) boots: u64,
-    /// It is gone for good.
+    /// It is permanently gone.
     pub(crate) terminated: bool,
-    /// And an operator says so, not the cloud.
+    /// An operator reports the termination, instead of the cloud.
     pub(crate) removed: bool,
-    /// It will see what is committed.
+    /// A delivery of the committed state is scheduled.
     pub(crate) learning: bool,
-    /// Its agent dies before so many more effects, and stays down for so long.
-    pub(crate) doom: Option<(u32, u64)>,
+    /// The number of effects until its agent crashes, and the downtime in milliseconds.
+    pub(crate) planned_crash: Option<(u32, u64)>,
     pub(crate) disks: Vec<Disk>,
     /// Releases that were ever staged here, for each service.
-    pub(crate) had: Vec<std::collections::BTreeSet<ReleaseId>>,
+    pub(crate) ever_staged: Vec<std::collections::BTreeSet<ReleaseId>>,
     pub(crate) keepers: Vec<[Keeper; SPOTS]>,
-    /// How many things keep it from asking each service.
-    pub(crate) unasked: Vec<u32>,
-    /// How many mistakes are in what its configuration says of each service.
-    pub(crate) odd: Vec<u32>,
-    /// What the member that it follows knows, where that learns nothing new.
+    /// For each service, the number of active faults that prevent probes.
+    pub(crate) probe_faults: Vec<u32>,
+    /// For each service, the number of active configuration errors.
+    pub(crate) config_errors: Vec<u32>,
+    /// The state of the stale member that it follows, if any.
     pub(crate) behind: Option<Arc<Fleet>>,
-    /// When a keeper here lost its record last, or a change was over.
+    /// When a keeper last lost its record, or a change ended without its process running.
     pub(crate) disturbed: At,
-    /// It is being built anew; so long after it is up an operator removes the one that it was.
+    /// Set during a rebuild: the delay from its boot until an operator removes its predecessor.
     pub(crate) rebuilt: Option<u64>,
-    /// What an operator asked who removes the one that had its name.
+    /// The proposal that removes its predecessor.
     pub(crate) removal: Option<usize>,
-    /// What its store finds and how slow it is.
+    /// The numbers of active store faults.
     pub(crate) store_empty: u32,
     pub(crate) store_slow: u32,
 }
 
-/// What is on a host of one service, besides what its keeper knows.
+/// A service's state on a host's disk, except for the keeper's record.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) ledger: Ledger,
     pub(crate) staged: std::collections::BTreeSet<ReleaseId>,
-    /// Those of them that are no longer what was staged, which nobody has found out.
-    pub(crate) spoilt: std::collections::BTreeSet<ReleaseId>,
+    /// Staged releases with corruption that has not been detected yet.
+    pub(crate) corrupted: std::collections::BTreeSet<ReleaseId>,
     /// The versions of the secrets.
     pub(crate) secrets: std::collections::BTreeSet<model::Fence>,
 }
@@ -85,14 +83,14 @@ pub(crate) struct Disk {
 /// One run of an agent.
 pub(crate) struct Agent {
     pub(crate) machines: Vec<Machine>,
-    /// The fleet has taken this host.
+    /// The fleet has accepted this host.
     pub(crate) enrolled: bool,
-    /// In this entry, as far as it knows.
+    /// The revision of its enrolment, as far as it knows.
     enrolled_in: Revision,
     enrolling: bool,
     /// Proposals so far.
     sequence: u64,
-    /// What it was told last is of this revision.
+    /// The revision of its latest assignment.
     pub(crate) view: Option<Revision>,
     pub(super) jobs: JobAgent,
 }
@@ -100,20 +98,20 @@ pub(crate) struct Agent {
 /// A host machine.
 pub(crate) struct Machine {
     pub(crate) host: Host,
-    /// When it wants to be asked, as it is in the queue.
-    pub(super) asked: Option<At>,
-    /// What had come while it was frozen.
+    /// The time of its queued deadline event.
+    pub(super) wake_at: Option<At>,
+    /// Events that arrived while it was frozen.
     pub(crate) waiting: Vec<Event>,
 }
 
 impl World {
-    /// A new machine, of which nobody knows yet.
+    /// Adds a host that has not enrolled yet.
     pub(crate) fn add_host(&mut self) {
         let number = self.hosts.len();
         let name: HostId = format!("h{number}").parse().unwrap_or_else(|_| unreachable!("a valid name"));
         let drift = self.scenario.noise.drift;
-        let rate = self.chance.between(1000 - drift, 1000 + drift);
-        let offset = self.chance.below(10_000_000);
+        let rate = self.rng.between(1000 - drift, 1000 + drift);
+        let offset = self.rng.below(10_000_000);
         let services = self.services.len();
         self.names.insert(name.clone(), number);
         for balancer in &mut self.balancers {
@@ -127,20 +125,20 @@ impl World {
             runs: 0,
             frozen: 0,
             stopped: 0,
-            full: 0,
-            laggard: 0,
+            disk_full: 0,
+            lag_ms: 0,
             power: true,
             heard: None,
             boots: 1,
             terminated: false,
             removed: false,
             learning: false,
-            doom: None,
+            planned_crash: None,
             disks: vec![Disk::default(); services],
-            had: vec![std::collections::BTreeSet::new(); services],
+            ever_staged: vec![std::collections::BTreeSet::new(); services],
             keepers: (0..services).map(|_| Default::default()).collect(),
-            unasked: vec![0; services],
-            odd: vec![0; services],
+            probe_faults: vec![0; services],
+            config_errors: vec![0; services],
             behind: None,
             disturbed: 0,
             rebuilt: None,
@@ -148,8 +146,8 @@ impl World {
             store_empty: 0,
             store_slow: 0,
         });
-        let after = self.chance.below(300);
-        self.later(after, Happening::Start { host: number });
+        let after = self.rng.below(300);
+        self.schedule(after, SimEvent::Start { host: number });
     }
 
     pub(super) fn start_agent(&mut self, host: HostNo) {
@@ -157,14 +155,14 @@ impl World {
         if here.agent.is_some() || !here.power || here.terminated {
             return;
         }
-        if here.full > 0 {
-            // It ends at once, and is started again.
-            return self.later(2000, Happening::Start { host });
+        if here.disk_full > 0 {
+            // With a full disk, the agent exits at once and is restarted.
+            return self.schedule(2000, SimEvent::Start { host });
         }
         let machines = (0..self.services.len())
             .map(|service| Machine {
                 host: Host::new(self.setup(host, service), here.disks[service].ledger.clone()),
-                asked: None,
+                wake_at: None,
                 waiting: Vec::new(),
             })
             .collect();
@@ -181,26 +179,26 @@ impl World {
             jobs: JobAgent::default(),
         });
         let run = here.runs;
-        self.told(|| format!("the agent of h{host} starts (run {run})"));
+        self.trace(|| format!("the agent of h{host} starts (run {run})"));
         for service in 0..self.services.len() {
-            self.hand_over(host, service, run, Event::Booted);
+            self.deliver(host, service, run, Event::Booted);
         }
         self.enrol(host);
-        let after = self.chance.below(SIGHTING);
-        self.later(after, Happening::Sight { host, run });
-        self.reconsider();
+        let after = self.rng.below(SIGHTING_INTERVAL_MS);
+        self.schedule(after, SimEvent::SendSighting { host, run });
+        self.elect_if_needed();
     }
 
-    /// The agent of a host is no more. What it had asked for goes on.
+    /// Kills a host's agent. Calls in flight continue.
     pub(super) fn kill_agent(&mut self, host: HostNo) {
         if self.hosts[host].agent.take().is_some() {
-            self.told(|| format!("the agent of h{host} dies"));
-            self.abdicate(host);
+            self.trace(|| format!("the agent of h{host} dies"));
+            self.remove_leader(host);
         }
     }
 
-    /// It was refused, and asks again: somebody may have removed who has its name.
-    pub(super) fn enrol_once_more(&mut self, host: HostNo, run: u64) {
+    /// Retries a refused enrolment, because the previous host with this name may have been removed.
+    pub(super) fn retry_enrolment(&mut self, host: HostNo, run: u64) {
         let here = &self.hosts[host];
         if here.runs == run && here.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled) {
             self.enrol(host);
@@ -208,11 +206,11 @@ impl World {
     }
 
     fn enrol(&mut self, host: HostNo) {
-        let odd = &self.hosts[host].odd;
+        let config_errors = &self.hosts[host].config_errors;
         let declares =
             self.scenario.services.iter().zip(&self.services).enumerate().map(|(service, (spec, name))| {
                 let declaration = Declaration {
-                    port: if odd[service] > 0 { 81 } else { 80 },
+                    port: if config_errors[service] > 0 { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
                     balancer: spec.headful.then(|| {
                         if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }.into()
@@ -242,84 +240,84 @@ impl World {
         if let Some(agent) = &mut self.hosts[host].agent {
             agent.enrolling = true;
         }
-        self.submit(host, From::Enrolment, Act::Enrol(enrolment));
+        self.submit(host, Origin::Enrolment, Act::Enrol(enrolment));
     }
 
-    /// What the present run of an agent is called.
+    /// The proposer id of the agent's current run.
     fn proposer(&self, host: HostNo) -> String {
         format!("{}.{}", self.hosts[host].name, self.hosts[host].runs)
     }
 
-    /// An agent proposes, and asks again until it has its answer.
-    pub(super) fn submit(&mut self, host: HostNo, of: From, act: Act) {
+    /// Sends a proposal, and retries until it gets a reply.
+    pub(super) fn submit(&mut self, host: HostNo, origin: Origin, act: Act) {
         let run = self.hosts[host].runs;
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
         agent.sequence += 1;
         let command = Self::command(proposer, agent.sequence, act);
-        let letter = self.letter(host, of, command);
-        self.later(0, Happening::Offer { host, run, letter });
+        let proposal = self.add_proposal(host, origin, command);
+        self.schedule(0, SimEvent::SendProposal { host, run, proposal });
     }
 
-    pub(super) fn answered(&mut self, letter: usize, run: u64) {
-        let host = self.letters[letter].host;
-        let of = self.letters[letter].of;
-        if self.letters[letter].done || self.hosts[host].runs != run {
+    pub(super) fn answered(&mut self, proposal: usize, run: u64) {
+        let host = self.proposals[proposal].host;
+        let origin = self.proposals[proposal].origin;
+        if self.proposals[proposal].done || self.hosts[host].runs != run {
             return;
         }
-        if let From::Person { push } = of {
-            self.letters[letter].done = true;
-            let reply = self.letters[letter].reply.clone();
-            return self.person_hears(push, reply);
+        if let Origin::Person { push } = origin {
+            self.proposals[proposal].done = true;
+            let reply = self.proposals[proposal].reply.clone();
+            return self.on_client_reply(push, reply);
         }
         if self.hosts[host].agent.is_none() {
             return;
         }
-        if matches!(of, From::Job) && !self.is_awake(host) {
-            return self.later(500, Happening::Answered { letter, run });
+        if matches!(origin, Origin::Job) && !self.is_awake(host) {
+            return self.schedule(500, SimEvent::Answered { proposal, run });
         }
-        self.letters[letter].done = true;
-        let Some(reply) = self.letters[letter].reply.clone() else { return };
-        match of {
-            From::Machine { service, id } => {
-                let took = self.took(letter);
+        self.proposals[proposal].done = true;
+        let Some(reply) = self.proposals[proposal].reply.clone() else { return };
+        match origin {
+            Origin::Machine { service, id } => {
+                let took = self.took(proposal);
                 let answer = match reply {
                     Reply::Refused(refusal) => Answer::Refused(refusal.to_string()),
                     _ => Answer::Accepted,
                 };
-                self.hand_over(host, service, run, Event::ReportAnswered { id, answer, took });
+                self.deliver(host, service, run, Event::ReportAnswered { id, answer, took });
             }
-            From::Enrolment => {
+            Origin::Enrolment => {
                 let Some(agent) = &mut self.hosts[host].agent else { return };
                 agent.enrolling = false;
                 agent.enrolled = !matches!(reply, Reply::Refused(_));
                 if !agent.enrolled {
-                    return self.later(REFUSED_PAUSE, Happening::Enrols { host, run });
+                    return self.schedule(REFUSED_PAUSE, SimEvent::RetryEnrolment { host, run });
                 }
-                agent.enrolled_in = self.letters[letter].revision;
-                self.later(1, Happening::Learn { host });
+                agent.enrolled_in = self.proposals[proposal].revision;
+                self.schedule(1, SimEvent::Learn { host });
             }
-            From::Job => self.on_job_reply(host, letter, &reply),
-            From::Person { .. } | From::Nobody => (),
+            Origin::Job => self.on_job_reply(host, proposal, &reply),
+            Origin::Person { .. } | Origin::Detached => (),
         }
     }
 
-    /// A host sees what is committed.
+    /// Delivers the committed state to a host.
     pub(super) fn learn(&mut self, host: HostNo) {
         self.hosts[host].learning = false;
         if self.hosts[host].agent.is_none() {
             return;
         }
-        let hears = self.leader().is_some_and(|leader| self.hear_each_other(host, leader));
-        if !hears {
+        let reaches_leader = self.leader().is_some_and(|leader| self.are_connected(host, leader));
+        if !reaches_leader {
             self.hosts[host].learning = true;
-            return self.later(300, Happening::Learn { host });
+            return self.schedule(300, SimEvent::Learn { host });
         }
         let old = self.behind(host);
         if old.is_some() {
             // It asks another member in a while.
             self.hosts[host].learning = true;
-            self.later(500, Happening::Learn { host });
+            self.schedule(500, SimEvent::Learn { host });
         }
         let fleet = old.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
@@ -335,24 +333,24 @@ impl World {
             });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
-        // Members are not all equally far: one run of an agent goes by the newest that it has seen.
+        // Some members lag, so each run of an agent ignores states older than the newest that it has seen.
         if !agent.enrolled || agent.view.is_some_and(|view| assignment.revision <= view) {
             return;
         }
         agent.view = Some(assignment.revision);
         let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
-        let again = !agent.enrolling
+        let needs_enrolment = !agent.enrolling
             && (assignment.needs_enrolment(&proposer, agent.enrolled_in)
                 || is_hook_unknown
                 || is_key_unknown);
-        if assignment.enrolled && mine && again {
+        if assignment.enrolled && mine && needs_enrolment {
             self.enrol(host);
         }
         let Some(agent) = &mut self.hosts[host].agent else { return };
         if !assignment.enrolled || !mine {
             if !agent.enrolling && !self.hosts[host].terminated {
-                self.later(ENROL_PAUSE, Happening::Learn { host });
+                self.schedule(ENROL_PAUSE, SimEvent::Learn { host });
                 self.hosts[host].learning = true;
                 self.enrol_again(host, &fleet);
             }
@@ -362,7 +360,7 @@ impl World {
         self.assign(host, assignment);
     }
 
-    /// What a member that is behind tells a host of it, when it is that one which tells.
+    /// The stale member's state, if that member answers this time.
     fn behind(&mut self, host: HostNo) -> Option<Arc<Fleet>> {
         let here = &self.hosts[host];
         let knows = |fleet: &&Arc<Fleet>| {
@@ -370,17 +368,16 @@ impl World {
             known.is_some_and(|known| known.departed.is_none() && known.state == here.state)
         };
         let old = here.behind.as_ref().filter(knows).cloned()?;
-        self.chance.one_in(2).then_some(old)
+        self.rng.one_in(2).then_some(old)
     }
 
-    /// An agent is started again.
     pub(super) fn restart_agent(&mut self, host: HostNo) {
         self.kill_agent(host);
-        self.later(50, Happening::Start { host });
+        self.schedule(50, SimEvent::Start { host });
     }
 
     fn enrol_again(&mut self, host: HostNo, fleet: &Arc<Fleet>) {
-        // One that was removed or terminated is not to come back by itself.
+        // A removed or terminated host must not rejoin automatically.
         let departed =
             fleet.hosts.get(&self.hosts[host].name).is_some_and(|record| record.departed.is_some());
         if !departed {
@@ -394,28 +391,28 @@ impl World {
             let name = self.services[service].clone();
             if let Some(mine) = assignment.services.remove(&name) {
                 let event = Event::Assigned { revision: assignment.revision, assignment: Box::new(mine) };
-                self.hand_over(host, service, run, event);
+                self.deliver(host, service, run, event);
             }
         }
     }
 
-    pub(super) fn sight(&mut self, host: HostNo, run: u64) {
+    pub(super) fn send_sighting(&mut self, host: HostNo, run: u64) {
         let here = &self.hosts[host];
         if here.runs != run || here.agent.is_none() {
             return;
         }
-        self.later(SIGHTING, Happening::Sight { host, run });
+        self.schedule(SIGHTING_INTERVAL_MS, SimEvent::SendSighting { host, run });
         self.tick_jobs(host);
         let enrolled = self.hosts[host].agent.as_ref().is_some_and(|agent| agent.enrolled);
         let Some(leader) = self.leader() else { return };
         if enrolled
             && self.is_awake(host)
             && self.is_awake(leader)
-            && self.network.carries(host, leader)
+            && self.network.can_send(host, leader)
             && !self.is_lost()
         {
-            let after = self.message();
-            self.later(after, Happening::Heard { host });
+            let after = self.message_latency();
+            self.schedule(after, SimEvent::SightingArrives { host });
             self.fetch_secrets(host);
         }
     }

@@ -1,16 +1,16 @@
-//! The balancer: where it sends requests, and how it answers when it is asked.
+//! The simulated load balancer: its routing and its API.
 
 use std::{collections::VecDeque, time::Duration};
 
 use model::host::TargetHealth;
 
-use super::{Happening, SPOTS, Spot, World};
-use crate::{At, ServiceNo, scenario::Ill};
+use super::{SimEvent, SPOTS, Spot, World};
+use crate::{At, ServiceNo, scenario::Defect};
 
-/// How far back its answers can lie, in milliseconds.
-const MEMORY: u64 = 5_000;
-/// Between two looks at a target, at the least and at the most, in milliseconds.
-const LOOKS: (u64, u64) = (50, 1_500);
+/// The maximum age of a stale answer.
+const HISTORY_MS: u64 = 5_000;
+/// The minimum and maximum delay of a health check.
+const CHECK_DELAY_MS: (u64, u64) = (50, 1_500);
 
 /// One balancer, with a target for each instance and side of each host.
 #[derive(Debug, Clone, Default)]
@@ -24,63 +24,61 @@ pub(crate) struct Balancer {
     pub(crate) drains: Option<u64>,
 }
 
-/// A target.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Target {
-    pub(crate) place: Place,
-    /// What it was found to be when it was looked at last.
-    found: Option<bool>,
-    /// Times that it was deregistered: what was asked for before and comes late is void.
+    pub(crate) registration: Registration,
+    /// The result of the last health check.
+    last_check: Option<bool>,
+    /// The number of deregistrations. Each cancels earlier registrations that are still delayed.
     pub(crate) leaves: u64,
-    /// When it was deregistered last.
+    /// When it was last deregistered.
     pub(crate) left: At,
-    /// Since when it gets requests without a break.
+    /// The start of its current period in service.
     pub(crate) in_service_since: Option<At>,
-    /// When it got requests first since it was registered last.
+    /// When it first got requests after its last registration.
     pub(crate) first_in_service: Option<At>,
-    /// What was so, and since when.
-    past: VecDeque<(At, TargetHealth)>,
-    looks: bool,
+    /// Its recent states, each with its start time.
+    history: VecDeque<(At, TargetHealth)>,
+    is_check_pending: bool,
 }
 
-/// Whether it is registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Place {
+pub(crate) enum Registration {
     #[default]
     Absent,
     Registered,
-    /// Requests that were on their way go on until then.
+    /// Requests in flight continue until this time.
     Draining(At),
 }
 
 impl World {
-    /// What is so.
+    /// The target's real state.
     pub(crate) fn standing(&self, spot: Spot) -> TargetHealth {
         let target = self.target(spot);
-        match (target.place, target.found) {
-            (Place::Absent, _) => TargetHealth::Absent,
-            (Place::Draining(until), _) if until <= self.at => TargetHealth::Absent,
-            (Place::Draining(_), _) => TargetHealth::Draining,
-            (Place::Registered, None) => TargetHealth::Initial,
-            (Place::Registered, Some(true)) => TargetHealth::InService,
-            (Place::Registered, Some(false)) => TargetHealth::Unhealthy { reason: "timeout".into() },
+        match (target.registration, target.last_check) {
+            (Registration::Absent, _) => TargetHealth::Absent,
+            (Registration::Draining(until), _) if until <= self.at => TargetHealth::Absent,
+            (Registration::Draining(_), _) => TargetHealth::Draining,
+            (Registration::Registered, None) => TargetHealth::Initial,
+            (Registration::Registered, Some(true)) => TargetHealth::InService,
+            (Registration::Registered, Some(false)) => TargetHealth::Unhealthy { reason: "timeout".into() },
         }
     }
 
-    /// What it says: what is so, or what was.
-    pub(crate) fn says(&self, spot: Spot) -> TargetHealth {
+    /// The state that the API reports, which may be stale.
+    pub(crate) fn reported_health(&self, spot: Spot) -> TargetHealth {
         let balancer = &self.balancers[spot.service];
         let then = self.at.saturating_sub(balancer.stale);
         if balancer.stale == 0 {
             return self.standing(spot);
         }
-        let past = self.target(spot).past.iter().rev().find(|(at, _)| *at <= then);
-        past.map_or_else(|| self.standing(spot), |(_, was)| was.clone())
+        let history = self.target(spot).history.iter().rev().find(|(at, _)| *at <= then);
+        history.map_or_else(|| self.standing(spot), |(_, was)| was.clone())
     }
 
-    /// Its answer for several targets as one: the worst, unless all agree.
-    pub(super) fn says_of(&self, spots: &[Spot]) -> TargetHealth {
-        let all: Vec<_> = spots.iter().map(|spot| self.says(*spot)).collect();
+    /// The combined state of several targets: the worst, unless all agree.
+    pub(super) fn combined_health(&self, spots: &[Spot]) -> TargetHealth {
+        let all: Vec<_> = spots.iter().map(|spot| self.reported_health(*spot)).collect();
         let unhealthy = all.iter().find(|one| matches!(one, TargetHealth::Unhealthy { .. }));
         let have_left = all.iter().all(|one| matches!(one, TargetHealth::Absent | TargetHealth::Draining));
         match unhealthy.or(all.first().filter(|first| all.iter().all(|one| one == *first))) {
@@ -96,15 +94,15 @@ impl World {
     }
 
     pub(super) fn register(&mut self, spot: Spot) {
-        if self.target(spot).place == Place::Registered {
+        if self.target(spot).registration == Registration::Registered {
             return;
         }
-        self.place(spot, Place::Registered);
-        self.balancer_will_look(spot);
+        self.set_registration(spot, Registration::Registered);
+        self.schedule_health_check(spot);
     }
 
-    /// It is registered late, unless it has left meanwhile.
-    pub(super) fn registers(&mut self, spot: Spot, leaves: u64) {
+    /// Completes a delayed registration, unless the target has left meanwhile.
+    pub(super) fn register_late(&mut self, spot: Spot, leaves: u64) {
         if self.target(spot).leaves == leaves {
             self.register(spot);
         }
@@ -112,21 +110,21 @@ impl World {
 
     pub(super) fn deregister(&mut self, spot: Spot) {
         self.target_mut(spot).leaves += 1;
-        if self.target(spot).place != Place::Registered {
+        if self.target(spot).registration != Registration::Registered {
             return;
         }
         let drain = self.drain_of(spot.service);
         self.target_mut(spot).left = self.at;
-        self.place(spot, Place::Draining(self.at + drain));
+        self.set_registration(spot, Registration::Draining(self.at + drain));
     }
 
     fn drain_of(&self, service: ServiceNo) -> u64 {
         self.balancers[service].drains.unwrap_or(self.scenario.service(service).drain.ms())
     }
 
-    /// How long a drain that begins now takes, as it says itself: one balancer of four tells, one tells what it usually takes, whatever is the
-    /// matter now, and two say nothing.
-    pub(super) fn tells_drain(&self, service: ServiceNo) -> Option<Duration> {
+    /// The drain time that the API reports. A quarter of the balancers report the real time, a quarter report the usual
+    /// time regardless of faults, and the rest report none.
+    pub(super) fn reported_drain(&self, service: ServiceNo) -> Option<Duration> {
         let usual = self.scenario.service(service).drain.ms();
         match usual % 4 {
             0 => Some(Duration::from_millis(self.drain_of(service))),
@@ -135,25 +133,25 @@ impl World {
         }
     }
 
-    /// It forgets a target, as if somebody else had deregistered it.
+    /// Drops a target, as if it had been deregistered externally.
     pub(super) fn lose(&mut self, spot: Spot) {
-        if self.target(spot).place == Place::Registered {
-            self.place(spot, Place::Absent);
+        if self.target(spot).registration == Registration::Registered {
+            self.set_registration(spot, Registration::Absent);
         }
     }
 
-    fn place(&mut self, spot: Spot, place: Place) {
+    fn set_registration(&mut self, spot: Spot, registration: Registration) {
         let target = self.target_mut(spot);
-        target.place = place;
-        target.found = None;
-        if place == Place::Registered {
+        target.registration = registration;
+        target.last_check = None;
+        if registration == Registration::Registered {
             target.first_in_service = None;
         }
-        self.told(|| format!("balancer: {spot} is {place:?}"));
-        self.noted(spot);
+        self.trace(|| format!("balancer: {spot} is {registration:?}"));
+        self.record_health(spot);
     }
 
-    fn noted(&mut self, spot: Spot) {
+    fn record_health(&mut self, spot: Spot) {
         let at = self.at;
         let now = self.standing(spot);
         let target = self.target_mut(spot);
@@ -163,38 +161,38 @@ impl World {
         } else {
             target.in_service_since = None;
         }
-        while target.past.len() > 1 && target.past[1].0 + MEMORY < at {
-            target.past.pop_front();
+        while target.history.len() > 1 && target.history[1].0 + HISTORY_MS < at {
+            target.history.pop_front();
         }
-        target.past.push_back((at, now));
-        self.users_see(spot);
+        target.history.push_back((at, now));
+        self.check_traffic(spot);
     }
 
-    /// It looks at a target again, some time from now.
-    pub(super) fn balancer_will_look(&mut self, spot: Spot) {
+    /// Schedules a health check, unless one is pending.
+    pub(super) fn schedule_health_check(&mut self, spot: Spot) {
         let target = self.target_mut(spot);
-        if target.looks || target.place != Place::Registered {
+        if target.is_check_pending || target.registration != Registration::Registered {
             return;
         }
-        target.looks = true;
-        let (least, most) = LOOKS;
-        let after = self.chance.between(least, most);
-        self.later(after, Happening::Check { spot });
+        target.is_check_pending = true;
+        let (min, max) = CHECK_DELAY_MS;
+        let after = self.rng.between(min, max);
+        self.schedule(after, SimEvent::Check { spot });
     }
 
     pub(super) fn check(&mut self, spot: Spot) {
-        let sick = self
+        let fails_check = self
             .keeper(spot)
             .process()
-            .is_some_and(|process| self.ill(spot, &process.release) == Some(Ill::Sick));
-        let healthy = self.serves(spot) && !sick;
+            .is_some_and(|process| self.defect(spot, &process.release) == Some(Defect::FailsBalancerCheck));
+        let healthy = self.serves(spot) && !fails_check;
         let target = self.target_mut(spot);
-        target.looks = false;
-        if target.place != Place::Registered || target.found == Some(healthy) {
+        target.is_check_pending = false;
+        if target.registration != Registration::Registered || target.last_check == Some(healthy) {
             return;
         }
-        target.found = Some(healthy);
-        self.told(|| format!("balancer: {spot} is found {}", if healthy { "healthy" } else { "sick" }));
-        self.noted(spot);
+        target.last_check = Some(healthy);
+        self.trace(|| format!("balancer: {spot} is found {}", if healthy { "healthy" } else { "unhealthy" }));
+        self.record_health(spot);
     }
 }

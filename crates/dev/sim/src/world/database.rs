@@ -7,10 +7,10 @@ use model::{
 };
 
 use super::{Spot, World, settling::ROUND};
-use crate::{ServiceNo, scenario::Length};
+use crate::{ServiceNo, scenario::Millis};
 
 /// The operator gives up on blocked rollouts once in this many rounds.
-const PATIENCE: u64 = 4;
+const GIVE_UP_ROUNDS: u64 = 4;
 
 impl World {
     pub(crate) fn known(&self, service: ServiceNo) -> Option<&Service> {
@@ -51,17 +51,17 @@ impl World {
     }
 
     /// The duration and exit code of a program that starts now.
-    pub(super) fn course_of(&mut self, task: Task, spot: Spot, release: &ReleaseId) -> (Length, i32) {
+    pub(super) fn draw_task_result(&mut self, task: Task, spot: Spot, release: &ReleaseId) -> (Millis, i32) {
         if task == Task::Migrate && self.is_database_away(release) {
-            return (Length(500), 1);
+            return (Millis(500), 1);
         }
         if task == Task::Migrate {
             return self.traits(spot.service, release).migrates_on(spot.host);
         }
         let failing = self.scenario.database.as_ref().map_or(0, |database| database.failing);
-        let takes = Length(*self.chance.pick(&[0, 500, 5000]));
-        if !self.settling && self.chance.per_mille(failing) {
-            *self.chance.pick(&[(takes, 1), (Length(60_000), 0)])
+        let takes = Millis(*self.rng.pick(&[0, 500, 5000]));
+        if !self.settling && self.rng.per_mille(failing) {
+            *self.rng.pick(&[(takes, 1), (Millis(60_000), 0)])
         } else {
             (takes, 0)
         }
@@ -72,7 +72,7 @@ impl World {
         all.filter(move |hold| hold.service == self.services[service])
     }
 
-    pub(super) fn tend_database(&mut self) {
+    pub(super) fn resolve_database_holds(&mut self) {
         let round = self.at / ROUND;
         for service in 0..self.services.len() {
             let Some(known) = self.known(service) else { continue };
@@ -96,7 +96,7 @@ impl World {
             is_blocked |= known
                 .active()
                 .is_some_and(|it| matches!(it.phase, RolloutPhase::Halted { during: Halting::Rolling, .. }));
-            if let Some(active) = known.active().filter(|_| is_blocked && round.is_multiple_of(PATIENCE)) {
+            if let Some(active) = known.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS)) {
                 if let Some(before) = active.before.as_ref().filter(|before| !known.allows(before)) {
                     requests.extend([
                         Request::Pause,

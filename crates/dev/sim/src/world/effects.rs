@@ -1,4 +1,4 @@
-//! What becomes of the calls of host machines.
+//! Executes the effects of host machines.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use model::{
     host::{Denied, Effect, Event, FaultKind, Observation, ObservedFault, ProbeError, TargetHealth, Ticket},
 };
 
-use super::{Happening, Runs, Spot, World};
+use super::{SimEvent, ProcessState, Spot, World};
 use crate::{
     HostNo, ServiceNo,
-    scenario::{Ill, Work, ms},
+    scenario::{Defect, Work, ms},
 };
 
-/// Longest time for one call to the balancer, in milliseconds.
-const BALANCER_LIMIT: u64 = 10_000;
-/// How long a slow balancer takes, and a slow store, in milliseconds.
-const SLOW: (u64, u64) = (6_000, 20_000);
+/// The timeout of a balancer call.
+const BALANCER_TIMEOUT_MS: u64 = 10_000;
+const SLOW_BALANCER_MS: u64 = 6_000;
+const SLOW_STORE_MS: u64 = 20_000;
 
 /// Where a call comes from.
 #[derive(Debug, Clone, Copy)]
@@ -30,12 +30,12 @@ impl World {
     pub(super) fn call(&mut self, host: HostNo, service: ServiceNo, run: u64, effect: Effect) {
         let here = &self.hosts[host];
         let gone = here.runs != run || here.agent.is_none();
-        // What an agent that died had sent may still arrive; what it had not sent does not.
-        if !here.power || gone && self.chance.one_in(2) {
+        // A dead agent's call arrives only if it had already been sent.
+        if !here.power || gone && self.rng.one_in(2) {
             return;
         }
         if here.stopped != 0 {
-            return self.later(700, Happening::Call { host, service, run, effect: Box::new(effect) });
+            return self.schedule(700, SimEvent::Call { host, service, run, effect: Box::new(effect) });
         }
         let (only, effect) = effect.by_instances();
         let (side, effect) = effect.by_side();
@@ -48,7 +48,7 @@ impl World {
                 let result = Ok(self.observed(spot));
                 self.answer(from, 1, Event::Observed { ticket, result });
             }
-            // Each host asks for itself: an answer that is shared counts no longer than one of its own.
+            // Each host queries for itself. A shared answer would be valid no longer than its own.
             Effect::QueryStanding { ticket, .. } => self.query_standing(from, spots, ticket),
             Effect::Leave { ticket, .. } => self.balance(from, spots, ticket, false),
             Effect::Join { ticket } => self.balance(from, spots, ticket, true),
@@ -57,7 +57,7 @@ impl World {
                 self.answer(from, 1, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, .. } => {
-                let after = if self.hosts[host].store_slow > 0 { SLOW.1 } else { self.way() };
+                let after = if self.hosts[host].store_slow > 0 { SLOW_STORE_MS } else { self.call_latency() };
                 let result = self.stage(host, service, &release);
                 self.answer(from, after, Event::StageEnded { ticket, result });
             }
@@ -66,7 +66,7 @@ impl World {
                 self.answer(from, 1, Event::Collected { ticket, result });
             }
             Effect::PrestartCheck { ticket, releases, .. } => {
-                let outlook = self.outlook(host, &releases);
+                let outlook = self.prestart_check(host, &releases);
                 self.answer(from, 1, Event::PrestartChecked { ticket, outlook });
             }
             Effect::Stop { ticket, fence, grace, .. } => self.stop(from, spots, ticket, fence, ms(grace)),
@@ -96,35 +96,35 @@ impl World {
 
     fn answer(&mut self, from: Caller, after: u64, event: Event) {
         let Caller { spot: Spot { host, service, .. }, run } = from;
-        self.later(after, Happening::ToMachine { host, service, run, event: Box::new(event) });
+        self.schedule(after, SimEvent::ToMachine { host, service, run, event: Box::new(event) });
     }
 
     fn probe(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
-        let result = if self.hosts[from.spot.host].unasked[from.spot.service] > 0 {
+        let result = if self.hosts[from.spot.host].probe_faults[from.spot.service] > 0 {
             Err(ProbeError::NotRun("ask the service: no such program".to_owned()))
         } else if spots.iter().all(|spot| self.serves(*spot)) {
             Ok(())
         } else {
             Err(ProbeError::Service("status 503".to_owned()))
         };
-        let after = self.chance.between(1, 20);
+        let after = self.rng.between(1, 20);
         self.answer(from, after, Event::Probed { ticket, result });
     }
 
     fn query_standing(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
-        let back = self.way();
+        let latency = self.call_latency();
         let balancer = &self.balancers[from.spot.service];
         let (after, result) = if balancer.throttled > 0 {
-            (back, Err(fault(FaultKind::Throttled, "slow down")))
-        } else if balancer.slow > 0 && self.chance.one_in(2) {
-            (BALANCER_LIMIT, Err(fault(FaultKind::Transient, "no answer within 10 s")))
+            (latency, Err(fault(FaultKind::Throttled, "slow down")))
+        } else if balancer.slow > 0 && self.rng.one_in(2) {
+            (BALANCER_TIMEOUT_MS, Err(fault(FaultKind::Transient, "no answer within 10 s")))
         } else if balancer.slow > 0 {
-            (SLOW.0, Ok(self.says_of(spots)))
+            (SLOW_BALANCER_MS, Ok(self.combined_health(spots)))
         } else {
-            (back, Ok(self.says_of(spots)))
+            (latency, Ok(self.combined_health(spots)))
         };
         if matches!(result, Ok(TargetHealth::InService)) {
-            self.watch(|invariants, world| {
+            self.check_invariants(|invariants, world| {
                 spots.iter().for_each(|spot| invariants.batches.found_in_service(world, *spot));
                 Ok(())
             });
@@ -133,7 +133,7 @@ impl World {
     }
 
     fn balance(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, join: bool) {
-        let drain = self.tells_drain(from.spot.service);
+        let drain = self.reported_drain(from.spot.service);
         let event = |result: Result<(), ObservedFault>| {
             if join {
                 Event::Joined { ticket, result }
@@ -141,34 +141,34 @@ impl World {
                 Event::Left { ticket, result: result.map(|()| drain) }
             }
         };
-        let back = self.way();
+        let latency = self.call_latency();
         let balancer = &self.balancers[from.spot.service];
         if balancer.throttled > 0 {
-            return self.answer(from, back, event(Err(fault(FaultKind::Throttled, "slow down"))));
+            return self.answer(from, latency, event(Err(fault(FaultKind::Throttled, "slow down"))));
         }
         let lost = balancer.answers_lost > 0;
-        if balancer.slow > 0 && self.chance.one_in(3) {
-            return self.answer(from, BALANCER_LIMIT, event(Err(fault(FaultKind::Transient, "no answer"))));
+        if balancer.slow > 0 && self.rng.one_in(3) {
+            return self.answer(from, BALANCER_TIMEOUT_MS, event(Err(fault(FaultKind::Transient, "no answer"))));
         }
         for &spot in spots {
-            self.watch(|invariants, world| invariants.balances(world, spot, join));
+            self.check_invariants(|invariants, world| invariants.balances(world, spot, join));
             if join {
                 let late = self.balancers[spot.service].registers_late;
                 if late == 0 {
                     self.register(spot);
                 } else {
                     let leaves = self.target(spot).leaves;
-                    self.later(late, Happening::Registers { spot, leaves });
+                    self.schedule(late, SimEvent::LateRegistration { spot, leaves });
                 }
             } else {
                 self.deregister(spot);
             }
         }
         if lost {
-            let what = fault(FaultKind::Transient, "no answer within 10 s");
-            return self.answer(from, BALANCER_LIMIT, event(Err(what)));
+            let timeout = fault(FaultKind::Transient, "no answer within 10 s");
+            return self.answer(from, BALANCER_TIMEOUT_MS, event(Err(timeout)));
         }
-        self.answer(from, back, event(Ok(())));
+        self.answer(from, latency, event(Ok(())));
     }
 
     fn stop(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, fence: Fence, grace: u64) {
@@ -180,20 +180,20 @@ impl World {
             keeper.newest = Some(fence);
             keeper.keep = false;
             match &keeper.runs {
-                Runs::Running(process) => {
-                    // Asked again meanwhile, all are answered when it is gone.
+                ProcessState::Running(process) => {
+                    // Repeated calls are all answered when the process has exited.
                     let first = !process.stopping;
                     keeper.waiting.push((ticket, from.run));
                     if first {
-                        self.watch(|invariants, world| invariants.stops(world, spot));
+                        self.check_invariants(|invariants, world| invariants.stops(world, spot));
                         self.terminate(spot, grace);
                     }
                 }
-                Runs::Exited { .. } => {
-                    keeper.runs = Runs::Nothing;
-                    self.keeper_news(spot);
+                ProcessState::Exited { .. } => {
+                    keeper.runs = ProcessState::Nothing;
+                    self.notify_agent(spot);
                 }
-                Runs::Nothing => (),
+                ProcessState::Nothing => (),
             }
         }
         if spots.iter().all(|spot| self.keeper(*spot).process().is_none()) {
@@ -214,13 +214,13 @@ impl World {
         let verified = self.is_staged(from.spot.host, from.spot.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
-            Ok(()) => self.starts(from, spots, fence, release),
+            Ok(()) => self.start_all(from, spots, fence, release),
         };
-        let after = self.chance.between(1, 30);
+        let after = self.rng.between(1, 30);
         self.answer(from, after, Event::Started { ticket, result });
     }
 
-    fn starts(
+    fn start_all(
         &mut self,
         from: Caller,
         spots: &[Spot],
@@ -248,15 +248,15 @@ impl World {
         let keeper = self.keeper_mut(spot);
         keeper.newest = Some(fence);
         keeper.keep = false;
-        if self.ill(spot, &release.id) == Some(Ill::NoExec) {
-            self.keeper_mut(spot).runs = Runs::Nothing;
-            self.keeper_news(spot);
+        if self.defect(spot, &release.id) == Some(Defect::NoExec) {
+            self.keeper_mut(spot).runs = ProcessState::Nothing;
+            self.notify_agent(spot);
             return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
         }
-        self.watch(|invariants, world| invariants.starts(world, spot.host, spot.service, release, fence));
+        self.check_invariants(|invariants, world| invariants.starts(world, spot.host, spot.service, release, fence));
         self.spawn(spot, &release.id, fence, 0);
         if self.fails_on_secret(spot.service, release) {
-            self.later(0, Happening::Exit { spot, pid: self.keeper(spot).pid() });
+            self.schedule(0, SimEvent::Exit { spot, pid: self.keeper(spot).pid() });
         }
         Ok(())
     }
@@ -268,12 +268,12 @@ impl World {
         for &spot in spots {
             let keeper = self.keeper_mut(spot);
             keeper.newest = Some(fence);
-            if keeper.runs != Runs::Nothing {
+            if keeper.runs != ProcessState::Nothing {
                 let before = std::mem::replace(&mut keeper.keep, keep);
-                let ended = matches!(keeper.runs, Runs::Exited { .. });
+                let ended = matches!(keeper.runs, ProcessState::Exited { .. });
                 if keep && ended && !before {
                     let pid = keeper.pid();
-                    self.later(1000, Happening::Restart { spot, pid });
+                    self.schedule(1000, SimEvent::Restart { spot, pid });
                 }
             }
         }
@@ -292,13 +292,13 @@ impl World {
                 kind: FaultKind::Permanent,
                 text: "no backup was made".into(),
             })),
-            Ok(()) => self.migrates(from, fence, release, step.task),
+            Ok(()) => self.start_migration(from, fence, release, step.task),
         };
-        let after = self.chance.between(1, 30);
+        let after = self.rng.between(1, 30);
         self.answer(from, after, Event::MigrateCalled { ticket, result });
     }
 
-    fn migrates(
+    fn start_migration(
         &mut self,
         from: Caller,
         fence: Fence,
@@ -318,9 +318,9 @@ impl World {
             }
         }
         keeper.newest_migration = Some(fence);
-        self.watch(|invariants, world| invariants.migrates(world, from.spot, release, fence, task));
+        self.check_invariants(|invariants, world| invariants.migrates(world, from.spot, release, fence, task));
         self.spawn_migration(from.spot, &release.id, fence, task);
-        self.amid(from.spot.host, from.spot.service, Work::Migration);
+        self.trigger_fault(from.spot.host, from.spot.service, Work::Migration);
         Ok(self.observed(from.spot))
     }
 

@@ -1,37 +1,38 @@
-//! What goes wrong, as the scenario has it.
+//! Starts and ends the items of a scenario.
 
 use std::collections::BTreeSet;
 
 use model::{fleet::Request, host::Exit};
 
-use super::{Happening, Runs, World, agents::Disk};
+use super::{SimEvent, ProcessState, World, agents::Disk};
 use crate::{
     HostNo, ServiceNo,
     coverage::Group,
-    scenario::{AMID, Item, Work, blow_word, item_word},
+    scenario::{ARMED_FOR_MS, Item, Work, disruption_label, item_label},
 };
 
-/// From a reboot, or the loss of what a keeper knew, until what was in service is to serve again, in milliseconds: more than its start and all pauses take.
-pub(super) const SERVES_AGAIN: u64 = 60_000;
+/// The time that a service gets to serve again after a reboot or a lost keeper record. It exceeds the start time plus
+/// all retry delays.
+pub(super) const RECOVERY_LIMIT_MS: u64 = 60_000;
 
 impl World {
     pub(super) fn begin(&mut self, number: usize) {
         let item = self.item(number);
-        self.coverage.met(Group::Item, item_word(&item));
-        self.told(|| format!("({number}) {}: {item:?}", item_word(&item)));
-        if matches!(item, Item::Amid { .. }) {
-            return self.armed.push((number, self.at + AMID));
+        self.coverage.hit(Group::Item, item_label(&item));
+        self.trace(|| format!("({number}) {}: {item:?}", item_label(&item)));
+        if matches!(item, Item::During { .. }) {
+            return self.armed.push((number, self.at + ARMED_FOR_MS));
         }
         let lasts = item.lasts();
         if lasts > 0 {
-            self.later(lasts, Happening::Over(number));
+            self.schedule(lasts, SimEvent::ItemEnds(number));
         }
         match item {
             Item::Push { service, release } => self.push(service, release),
             Item::Deploy { services, release, downtime } => self.deploy(&services, release, downtime),
             Item::Contract { service } => self.ask(service, Request::Contract),
             Item::Restore { service } => self.restore(service),
-            Item::Again { service } => self.push_again(service),
+            Item::PushAgain { service } => self.push_again(service),
             Item::Rollback { service } => self.ask(service, Request::Rollback),
             Item::Race { service, abort } => self.race(service, abort),
             Item::Channel { service, release } => self.read_channel(service, release),
@@ -83,50 +84,50 @@ impl World {
             Item::Incident(incident) => self.incident(incident),
             Item::Job(event) => self.on_job_event(event),
             Item::Gates { action, seed } => self.act_on_gates(action, seed),
-            other => self.goes_wrong(&other),
+            other => self.inject_fault(&other),
         }
     }
 
-    /// A host has come to its work: what waited for that will happen to it.
-    pub(super) fn amid(&mut self, host: HostNo, service: ServiceNo, work: Work) {
+    /// Triggers a fault that was waiting for a host to begin this work.
+    pub(super) fn trigger_fault(&mut self, host: HostNo, service: ServiceNo, work: Work) {
         let now = self.at;
         self.armed.retain(|(_, until)| now < *until);
         let waits = |number: usize| match self.scenario.items[number].1 {
-            Item::Amid { work: of, service: at, after, blow } if of == work && at == service => {
-                Some((number, after, blow))
+            Item::During { work: of, service: at, after, disruption } if of == work && at == service => {
+                Some((number, after, disruption))
             }
             _ => None,
         };
-        let Some((number, after, blow)) = self.armed.iter().find_map(|(number, _)| waits(*number)) else {
+        let Some((number, after, disruption)) = self.armed.iter().find_map(|(number, _)| waits(*number)) else {
             return;
         };
         self.armed.retain(|(other, _)| *other != number);
-        self.coverage.met(Group::Blow, blow_word(&blow));
-        self.scenario.items[number].1 = blow.of(work, service, host);
-        self.later(after.ms(), Happening::Item(number));
+        self.coverage.hit(Group::Disruption, disruption_label(&disruption));
+        self.scenario.items[number].1 = disruption.of(work, service, host);
+        self.schedule(after.ms(), SimEvent::Item(number));
     }
 
-    fn goes_wrong(&mut self, item: &Item) {
+    fn inject_fault(&mut self, item: &Item) {
         match *item {
             Item::Join => self.add_host(),
-            Item::Remove { host } => self.ends_for_good(host, true, Some(1000)),
-            Item::Terminated { host, told } => self.ends_for_good(host, false, Some(told.ms())),
+            Item::Remove { host } => self.terminate_host(host, true, Some(1000)),
+            Item::Terminated { host, reported_after } => self.terminate_host(host, false, Some(reported_after.ms())),
             Item::Rebuilt { host, removed, .. } if self.may_lose(host) => {
                 self.power_lost(host);
                 self.hosts[host].rebuilt.get_or_insert(removed.ms());
             }
-            Item::Vanished { host } => self.ends_for_good(host, true, None),
+            Item::Vanished { host } => self.terminate_host(host, true, None),
             Item::AgentDies { host, down } => {
                 self.kill_agent(host);
-                self.later(down.ms(), Happening::Start { host });
+                self.schedule(down.ms(), SimEvent::Start { host });
             }
-            Item::AgentDiesAt { host, effects, down } => self.hosts[host].doom = Some((effects, down.ms())),
+            Item::AgentDiesAt { host, effects, down } => self.hosts[host].planned_crash = Some((effects, down.ms())),
             Item::KeeperDies { service, host } => {
-                let spot = self.hit(host, service);
+                let spot = self.pick_instance(host, service);
                 self.keeper_mut(spot).adopted = true;
             }
             Item::RecordLost { service, host } => {
-                let spot = self.hit(host, service);
+                let spot = self.pick_instance(host, service);
                 self.record_lost(spot);
             }
             Item::PowerLost { host, .. } => self.power_lost(host),
@@ -135,46 +136,46 @@ impl World {
                 self.hosts[host].frozen += 1;
                 self.hosts[host].stopped += 1;
                 self.services_fail(host);
-                self.balancers_will_look(host);
+                self.schedule_health_checks(host);
             }
-            Item::DiskFull { host, .. } => self.hosts[host].full += 1,
+            Item::DiskFull { host, .. } => self.hosts[host].disk_full += 1,
             Item::StoreEmpty { host, .. } => self.hosts[host].store_empty += 1,
             Item::StoreSlow { host, .. } => self.hosts[host].store_slow += 1,
-            Item::CannotProbe { service, host, .. } => self.hosts[host].unasked[service] += 1,
+            Item::CannotProbe { service, host, .. } => self.hosts[host].probe_faults[service] += 1,
             Item::Misconfigured { service, host, .. } => {
-                self.hosts[host].odd[service] += 1;
+                self.hosts[host].config_errors[service] += 1;
                 self.restart_agent(host);
             }
             Item::Behind { host, restarts, .. } => {
                 self.hosts[host].behind = Some(self.fleet.clone());
-                self.later(restarts.ms(), Happening::Bounce { host });
+                self.schedule(restarts.ms(), SimEvent::RestartAgent { host });
             }
             Item::StoreLoses { service, host } => self.store_loses(service, host),
-            Item::StoreSpoilt { service, host } => {
+            Item::StoreCorrupted { service, host } => {
                 let disk = &mut self.hosts[host].disks[service];
-                disk.spoilt = disk.staged.clone();
+                disk.corrupted = disk.staged.clone();
             }
             Item::Killed { service, host } => {
-                let spot = self.hit(host, service);
+                let spot = self.pick_instance(host, service);
                 if let Some(process) = self.keeper(spot).process() {
                     let pid = process.pid;
                     let release = process.release.clone();
                     self.killed.insert((service, release));
-                    self.ends_unasked(spot, pid, Exit::Signal(9));
+                    self.exit_unexpectedly(spot, pid, Exit::Signal(9));
                 }
             }
-            Item::AnotherLeads { unaware } => {
-                let able: Vec<HostNo> =
+            Item::LeaderChange { unaware } => {
+                let candidates: Vec<HostNo> =
                     self.voters().into_iter().filter(|voter| self.has_majority(*voter)).collect();
-                if !able.is_empty() {
-                    let host = *self.chance.pick(&able);
+                if !candidates.is_empty() {
+                    let host = *self.rng.pick(&candidates);
                     self.lead(host, unaware.ms());
                 }
             }
-            Item::Laggard { host, length } => self.hosts[host].laggard += length.ms().min(20_000),
-            _ => self.switch(item, true),
+            Item::Lagging { host, length } => self.hosts[host].lag_ms += length.ms().min(20_000),
+            _ => self.toggle_fault(item, true),
         }
-        self.reconsider();
+        self.elect_if_needed();
     }
 
     pub(super) fn end(&mut self, number: usize) {
@@ -182,37 +183,37 @@ impl World {
             return;
         }
         let item = self.item(number);
-        self.told(|| format!("({number}) {} is over", item_word(&item)));
+        self.trace(|| format!("({number}) {} is over", item_label(&item)));
         match item {
-            Item::PowerLost { host, .. } | Item::Rebuilt { host, .. } => self.power_back(host),
+            Item::PowerLost { host, .. } | Item::Rebuilt { host, .. } => self.restore_power(host),
             Item::AgentFrozen { host, .. } => self.unfreeze(host, false),
             Item::HostFrozen { host, .. } => self.unfreeze(host, true),
-            Item::DiskFull { host, .. } => self.hosts[host].full -= 1,
+            Item::DiskFull { host, .. } => self.hosts[host].disk_full -= 1,
             Item::StoreEmpty { host, .. } => self.hosts[host].store_empty -= 1,
             Item::StoreSlow { host, .. } => self.hosts[host].store_slow -= 1,
-            Item::CannotProbe { service, host, .. } => self.hosts[host].unasked[service] -= 1,
+            Item::CannotProbe { service, host, .. } => self.hosts[host].probe_faults[service] -= 1,
             Item::Misconfigured { service, host, .. } => {
-                self.hosts[host].odd[service] -= 1;
+                self.hosts[host].config_errors[service] -= 1;
                 self.restart_agent(host);
             }
             Item::Behind { host, .. } => self.hosts[host].behind = None,
-            Item::Laggard { host, length } => self.hosts[host].laggard -= length.ms().min(20_000),
-            _ => self.switch(&item, false),
+            Item::Lagging { host, length } => self.hosts[host].lag_ms -= length.ms().min(20_000),
+            _ => self.toggle_fault(&item, false),
         }
-        self.reconsider();
+        self.elect_if_needed();
     }
 
-    /// What is on or off: of the network and the balancer.
-    fn switch(&mut self, item: &Item, on: bool) {
+    /// Turns a network or balancer fault on or off.
+    fn toggle_fault(&mut self, item: &Item, on: bool) {
         let step = |count: &mut u32| *count = if on { *count + 1 } else { count.saturating_sub(1) };
         match *item {
             Item::CutOff { host, .. } => {
-                self.network.deaf(host, on);
-                self.network.mute(host, on);
+                self.network.drop_inbound(host, on);
+                self.network.drop_outbound(host, on);
             }
-            Item::Deaf { host, .. } => self.network.deaf(host, on),
-            Item::Mute { host, .. } => self.network.mute(host, on),
-            Item::Apart { one, other, .. } => self.network.apart(one, other, on),
+            Item::InboundLost { host, .. } => self.network.drop_inbound(host, on),
+            Item::OutboundLost { host, .. } => self.network.drop_outbound(host, on),
+            Item::LinkDown { one, other, .. } => self.network.cut_link(one, other, on),
             Item::Split { side, .. } => self.network.split(side, on),
             Item::Throttled { service, .. } => step(&mut self.balancers[service].throttled),
             Item::Slow { service, .. } => step(&mut self.balancers[service].slow),
@@ -225,7 +226,7 @@ impl World {
                 self.balancers[service].drains = on.then_some(drain.ms());
             }
             Item::LosesTarget { service, host } if on => {
-                let spot = self.hit(host, service);
+                let spot = self.pick_instance(host, service);
                 self.lose(spot);
             }
             _ => (),
@@ -238,13 +239,13 @@ impl World {
             .iter()
             .filter_map(|keeper| Some(keeper.process()?.release.clone()))
             .collect();
-        here.disks[service].spoilt.retain(|release| kept.contains(release));
+        here.disks[service].corrupted.retain(|release| kept.contains(release));
         here.disks[service].staged = kept;
     }
 
-    fn balancers_will_look(&mut self, host: HostNo) {
+    fn schedule_health_checks(&mut self, host: HostNo) {
         for spot in self.spots(host) {
-            self.balancer_will_look(spot);
+            self.schedule_health_check(spot);
         }
     }
 
@@ -258,8 +259,8 @@ impl World {
         self.services_fail(host);
         for spot in self.spots(host) {
             let keeper = self.keeper_mut(spot);
-            if let Runs::Running(process) = keeper.runs.clone() {
-                keeper.runs = Runs::Exited {
+            if let ProcessState::Running(process) = keeper.runs.clone() {
+                keeper.runs = ProcessState::Exited {
                     release: process.release,
                     fence: process.fence,
                     exit: Exit::Unknown,
@@ -270,23 +271,23 @@ impl World {
             keeper.waiting.clear();
             keeper.change += 1;
             self.end_migration(spot, Exit::Unknown, false);
-            self.users_see(spot);
+            self.check_traffic(spot);
         }
-        self.balancers_will_look(host);
+        self.schedule_health_checks(host);
     }
 
-    fn power_back(&mut self, host: HostNo) {
+    fn restore_power(&mut self, host: HostNo) {
         if self.hosts[host].terminated || self.hosts[host].power {
             return;
         }
         self.hosts[host].power = true;
         if let Some(removed) = self.hosts[host].rebuilt.take() {
-            self.build_anew(host);
-            self.later(removed, Happening::Succeeds { host });
+            self.rebuild_host(host);
+            self.schedule(removed, SimEvent::RemovePredecessor { host });
         }
         self.hosts[host].boots += 1;
         let boot = self.hosts[host].boots;
-        self.later(SERVES_AGAIN, Happening::Serves { host, boot });
+        self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host, boot });
         self.start_agent(host);
     }
 
@@ -296,18 +297,18 @@ impl World {
         }
     }
 
-    /// Another machine, with the name of the old one and nothing of what was on it.
-    fn build_anew(&mut self, host: HostNo) {
+    /// Replaces the host by an empty machine with the same name.
+    fn rebuild_host(&mut self, host: HostNo) {
         let here = &mut self.hosts[host];
         here.state = format!("{}, built anew", here.state);
         here.disks.fill(Disk::default());
-        for (keeper, had) in here.keepers.iter_mut().zip(&mut here.had) {
+        for (keeper, ever_staged) in here.keepers.iter_mut().zip(&mut here.ever_staged) {
             *keeper = keeper.each_ref().map(super::Keeper::blank);
-            had.clear();
+            ever_staged.clear();
         }
-        self.told(|| format!("h{host} is built anew"));
-        self.watch(|invariants, _| {
-            invariants.migrate_once.built_anew(host);
+        self.trace(|| format!("h{host} is rebuilt"));
+        self.check_invariants(|invariants, _| {
+            invariants.migrate_once.forget_host(host);
             Ok(())
         });
     }
@@ -320,12 +321,12 @@ impl World {
             self.thaw(host);
         }
         for spot in self.spots(host) {
-            self.users_see(spot);
+            self.check_traffic(spot);
         }
-        self.balancers_will_look(host);
+        self.schedule_health_checks(host);
     }
 
-    /// The disk of a host may be lost: it is there, and without it there are enough of the voters' disks.
+    /// Whether the host still has its disk, and a majority of the voters' disks would remain without it.
     fn may_lose(&self, host: HostNo) -> bool {
         let here = |host: HostNo| !self.hosts[host].terminated && self.hosts[host].rebuilt.is_none();
         let voters = self.voters();
@@ -333,61 +334,70 @@ impl World {
         here(host) && voters.len() < 2 * left
     }
 
-    /// A machine goes and never comes back. The last one that works stays, and what makes a majority of the voters.
-    fn ends_for_good(&mut self, host: HostNo, removed: bool, told: Option<u64>) {
+    /// Terminates a host permanently, unless it is the last one or is needed for a majority.
+    fn terminate_host(&mut self, host: HostNo, removed: bool, reported_after: Option<u64>) {
         if !self.may_lose(host) {
             return;
         }
         self.power_lost(host);
         self.hosts[host].terminated = true;
         self.hosts[host].removed = removed;
-        if let Some(told) = told {
-            self.later(told, Happening::Evidence { host });
+        if let Some(delay) = reported_after {
+            self.schedule(delay, SimEvent::Evidence { host });
         }
     }
 
-    /// All that goes wrong ends.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
-        self.told(|| "all faults end".to_owned());
+        self.trace(|| "all faults end".to_owned());
         self.settling = true;
         self.armed.clear();
         self.settles_until = self.at + super::settling::LIMIT;
         self.network.heal();
         for balancer in &mut self.balancers {
-            (balancer.throttled, balancer.slow, balancer.answers_lost) = (0, 0, 0);
-            (balancer.stale, balancer.registers_late, balancer.drains) = (0, 0, None);
+            balancer.throttled = 0;
+            balancer.slow = 0;
+            balancer.answers_lost = 0;
+            balancer.stale = 0;
+            balancer.registers_late = 0;
+            balancer.drains = None;
         }
         for host in 0..self.hosts.len() {
             let here = &mut self.hosts[host];
-            (here.full, here.store_empty, here.store_slow, here.laggard) = (0, 0, 0, 0);
-            (here.frozen, here.stopped, here.doom) = (0, 0, None);
+            here.disk_full = 0;
+            here.store_empty = 0;
+            here.store_slow = 0;
+            here.lag_ms = 0;
+            here.frozen = 0;
+            here.stopped = 0;
+            here.planned_crash = None;
             here.behind = None;
-            here.unasked.fill(0);
-            let odd = here.odd.iter().any(|odd| *odd > 0);
-            here.odd.fill(0);
-            self.power_back(host);
-            if odd {
+            here.probe_faults.fill(0);
+            let config_errors = here.config_errors.iter().any(|config_errors| *config_errors > 0);
+            here.config_errors.fill(0);
+            self.restore_power(host);
+            if config_errors {
                 self.restart_agent(host);
             }
             self.start_agent(host);
             self.thaw(host);
-            self.balancers_will_look(host);
+            self.schedule_health_checks(host);
         }
-        self.later(1, Happening::Elect);
+        self.schedule(1, SimEvent::Elect);
         if !self.scenario.has_advice {
-            self.later(1000, Happening::Tidy);
+            self.schedule(1000, SimEvent::OperatorRound);
         }
     }
 
-    /// P8: after a reboot, what was last in soaked service serves again, whoever can be reached.
+    /// P8: after a reboot, the last soaked release serves again, even if nothing else is reachable.
     pub(super) fn must_serve(&mut self, host: HostNo, boot: u64) {
         let here = &self.hosts[host];
-        if self.at < here.disturbed + SERVES_AGAIN {
-            return self.later(SERVES_AGAIN, Happening::Serves { host, boot });
+        if self.at < here.disturbed + RECOVERY_LIMIT_MS {
+            return self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host, boot });
         }
-        if here.boots != boot || !here.power || here.agent.is_none() || here.frozen != 0 || here.full > 0 {
+        if here.boots != boot || !here.power || here.agent.is_none() || here.frozen != 0 || here.disk_full > 0 {
             return;
         }
-        self.watch(|invariants, world| invariants.serves_again(world, host));
+        self.check_invariants(|invariants, world| invariants.serves_again(world, host));
     }
 }

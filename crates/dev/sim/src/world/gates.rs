@@ -16,7 +16,7 @@ impl World {
     /// The author of the next request.
     pub(super) fn caller(&self) -> Operator {
         match self.gates {
-            Some(_) => operator(if self.people.is_multiple_of(2) { "ann" } else { "ci" }),
+            Some(_) => operator(if self.client_requests.is_multiple_of(2) { "ann" } else { "ci" }),
             None => Operator::new("ann", "because"),
         }
     }
@@ -31,12 +31,12 @@ impl World {
     pub(super) fn act_on_gates(&mut self, action: Action, seed: u64) {
         let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
         for act in action.acts(seed, &self.fleet, holds) {
-            self.somebody(act, None);
+            self.send_as_client(act, None);
         }
     }
 
     /// Opens gates when the faults are over.
-    pub(super) fn tend_gates(&mut self) {
+    pub(super) fn resolve_gate_holds(&mut self) {
         self.act_on_gates(Action::FollowHolds, 0);
         // A migration's obstacles show only while its window is open, and the operator's rounds can miss each opening.
         for service in 0..self.services.len() {
@@ -56,16 +56,16 @@ impl World {
     }
 
     /// Returns when the leader has to poll again.
-    pub(super) fn poll_sources(&mut self, place: usize, fleet: &Fleet) -> Option<At> {
+    pub(super) fn poll_sources(&mut self, index: usize, fleet: &Fleet) -> Option<At> {
         let sources = &mut self.gates.as_mut()?.sources;
-        let leader = &mut self.leaders[place];
-        sources.is_calm = self.settling;
-        leader.moment = Moment { reign: leader.reign, at: self.at, revision: fleet.revision };
+        let leader = &mut self.leaders[index];
+        sources.faults_ended = self.settling;
+        leader.moment = Moment { term: leader.term, at: self.at, revision: fleet.revision };
         sources.poll(fleet, &mut leader.sightings, self.hosts[leader.host].clock, leader.moment)
     }
 
-    pub(super) fn check_gated_plan(&mut self, place: usize, plan: &Plan) {
-        let leader = &self.leaders[place];
+    pub(super) fn check_gated_plan(&mut self, index: usize, plan: &Plan) {
+        let leader = &self.leaders[index];
         let Some(gates) = self.gates.as_mut().filter(|_| leader.leads()) else { return };
         let planning = Planning {
             moment: leader.moment,
@@ -88,7 +88,7 @@ impl World {
         }
         let planned = self.planned.remove(&(applied.command.proposer.clone(), applied.command.sequence));
         let moment =
-            planned.unwrap_or(Moment { reign: self.reigns, at: self.at, revision: applied.before.revision });
+            planned.unwrap_or(Moment { term: self.terms, at: self.at, revision: applied.before.revision });
         if let Err((promise, text)) = gates.applied(applied, moment, self.at) {
             self.break_promise(promise, text);
         }

@@ -1,4 +1,4 @@
-//! The keepers and the processes that they run. A keeper's word is durable; a process is what it is.
+//! Simulated keepers, with their durable records and their processes.
 
 use model::{
     Fence, ReleaseId,
@@ -6,39 +6,37 @@ use model::{
     host::{Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Ticket},
 };
 
-use super::{Happening, Spot, World, faults::SERVES_AGAIN};
+use super::{SimEvent, Spot, World, faults::RECOVERY_LIMIT_MS};
 use crate::{
     At, ServiceNo,
-    scenario::{Ill, Traits},
+    scenario::{Defect, ReleaseSpec},
 };
 
-/// Pause before what has ended is started again, in milliseconds.
+/// The delay before an exited process is restarted, in milliseconds.
 const RESTART_PAUSE: u64 = 1_000;
-/// From SIGTERM to the end of a process that obeys, in milliseconds.
-const OBEYS: u64 = 50;
+/// The time that a process takes to exit on SIGTERM.
+const SHUTDOWN_MS: u64 = 50;
 
 /// A service's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Runs {
+pub(crate) enum ProcessState {
     Nothing,
     Running(Process),
     Exited { release: ReleaseId, fence: Fence, exit: Exit, restarts: u32 },
 }
 
-/// A process that runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) release: ReleaseId,
     pub(crate) fence: Fence,
     pub(crate) pid: u32,
     pub(crate) restarts: u32,
-    /// When it was started.
     pub(crate) started: At,
-    /// When it was healthy first.
+    /// When it first became healthy.
     pub(crate) healthy_since: Option<At>,
     /// It answers its probe now.
     pub(crate) healthy: bool,
-    /// It was told to stop.
+    /// It has received SIGTERM.
     pub(crate) stopping: bool,
 }
 
@@ -56,18 +54,18 @@ pub(crate) struct MigrationRun {
     pub(crate) end: Option<Exit>,
 }
 
-/// What a keeper knows.
+/// A keeper's state.
 #[derive(Debug, Clone)]
 pub(crate) struct Keeper {
-    pub(crate) runs: Runs,
+    pub(crate) runs: ProcessState,
     pub(crate) keep: bool,
     pub(crate) newest: Option<Fence>,
     pub(crate) migration: Option<MigrationRun>,
     pub(crate) newest_migration: Option<Fence>,
     pub(crate) change: u64,
-    /// Another keeper started what runs: its end is not seen.
+    /// An earlier keeper started the process, so its exit status is unknown.
     pub(crate) adopted: bool,
-    /// Who waits until the process is gone: the call, and the run of the agent.
+    /// The stop calls that wait for the process to exit, each with its agent's run.
     pub(crate) waiting: Vec<(Ticket, u64)>,
     pid: u32,
     migrations: u64,
@@ -76,7 +74,7 @@ pub(crate) struct Keeper {
 impl Default for Keeper {
     fn default() -> Self {
         Self {
-            runs: Runs::Nothing,
+            runs: ProcessState::Nothing,
             keep: false,
             newest: None,
             migration: None,
@@ -91,22 +89,22 @@ impl Default for Keeper {
 }
 
 impl Keeper {
-    /// One that knows nothing of this one. What it starts can be told from what this one has started.
+    /// A replacement without a record. It keeps the counters, so that its processes get new ids.
     pub(super) fn blank(&self) -> Self {
         Self { pid: self.pid, change: self.change, migrations: self.migrations, ..Self::default() }
     }
 
     pub(crate) fn process(&self) -> Option<&Process> {
         match &self.runs {
-            Runs::Running(process) => Some(process),
-            Runs::Nothing | Runs::Exited { .. } => None,
+            ProcessState::Running(process) => Some(process),
+            ProcessState::Nothing | ProcessState::Exited { .. } => None,
         }
     }
 
     pub(crate) fn observed(&self) -> Observation {
         let process = match &self.runs {
-            Runs::Nothing => model::host::Process::Stopped,
-            Runs::Running(process) => model::host::Process::Running {
+            ProcessState::Nothing => model::host::Process::Stopped,
+            ProcessState::Running(process) => model::host::Process::Running {
                 release: process.release.clone(),
                 fence: process.fence,
                 pid: process.pid,
@@ -115,7 +113,7 @@ impl Keeper {
                 status: None,
                 unheard: false,
             },
-            Runs::Exited { release, fence, exit, restarts } => model::host::Process::Exited {
+            ProcessState::Exited { release, fence, exit, restarts } => model::host::Process::Exited {
                 release: release.clone(),
                 fence: *fence,
                 exit: *exit,
@@ -140,7 +138,7 @@ impl Keeper {
         }
     }
 
-    /// The last process's.
+    /// The pid of the latest process.
     pub(crate) fn pid(&self) -> u32 {
         self.pid
     }
@@ -152,15 +150,15 @@ impl Keeper {
 
 impl World {
     /// How a release of a service behaves.
-    pub(crate) fn traits(&self, service: ServiceNo, release: &ReleaseId) -> &Traits {
+    pub(crate) fn traits(&self, service: ServiceNo, release: &ReleaseId) -> &ReleaseSpec {
         let releases = &self.scenario.service(service).releases;
         releases.iter().find(|traits| traits.id == release.as_str()).unwrap_or(&releases[0])
     }
 
-    /// The illness that a release shows at this spot.
-    pub(super) fn ill(&self, spot: Spot, release: &ReleaseId) -> Option<Ill> {
-        let shows = self.scenario.service(spot.service).frail.is_none_or(|only| only == spot.instance);
-        self.traits(spot.service, release).ill_on(spot.host).filter(|_| shows)
+    /// The release's defect, if it affects this instance.
+    pub(super) fn defect(&self, spot: Spot, release: &ReleaseId) -> Option<Defect> {
+        let shows = self.scenario.service(spot.service).faulty_instance.is_none_or(|only| only == spot.instance);
+        self.traits(spot.service, release).defect_on(spot.host).filter(|_| shows)
     }
 
     /// Whether requests that come to this host are answered.
@@ -171,32 +169,32 @@ impl World {
             && self.keeper(spot).process().is_some_and(|process| process.healthy && !process.stopping)
     }
 
-    /// Users send requests, whatever has changed.
-    pub(super) fn users_see(&mut self, spot: Spot) {
-        self.watch(|invariants, world| {
-            invariants.batches.look(world, spot);
-            invariants.users.look(world, spot)
+    /// Checks the invariants on traffic after a change of this instance.
+    pub(super) fn check_traffic(&mut self, spot: Spot) {
+        self.check_invariants(|invariants, world| {
+            invariants.batches.update(world, spot);
+            invariants.users.update(world, spot)
         });
     }
 
-    /// Not by our doing a host no longer answers, if it did.
+    /// Records a failure that deployinator did not cause.
     pub(super) fn service_fails(&mut self, spot: Spot) {
-        self.watch(|invariants, _| {
+        self.check_invariants(|invariants, _| {
             invariants.users.fails(spot);
             Ok(())
         });
     }
 
-    /// A process is started. Returns its pid.
+    /// Starts a process, and schedules its health changes and exit.
     pub(super) fn spawn(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, restarts: u32) {
         let traits = self.traits(spot.service, release).clone();
-        self.watch(|invariants, world| invariants.spawns(world, spot, release));
+        self.check_invariants(|invariants, world| invariants.spawns(world, spot, release));
         let started = self.at;
         let keeper = self.keeper_mut(spot);
         keeper.pid += 1;
         let pid = keeper.pid;
         keeper.adopted = false;
-        keeper.runs = Runs::Running(Process {
+        keeper.runs = ProcessState::Running(Process {
             release: release.clone(),
             fence,
             pid,
@@ -206,34 +204,33 @@ impl World {
             healthy: false,
             stopping: false,
         });
-        self.told(|| format!("{spot}: {release} runs, pid {pid}"));
+        self.trace(|| format!("{spot}: {release} runs, pid {pid}"));
         let healthy = traits.healthy_after.ms() + 1;
         let locked =
             self.scenario.service(spot.service).singleton && self.keeper(spot.other()).process().is_some();
-        match (self.has_wrong_variable(spot, release, fence) || locked)
-            .then_some(Ill::Exits)
-            .or(self.ill(spot, release))
+        let exits_at_once = self.has_wrong_variable(spot, release, fence) || locked;
+        match exits_at_once.then_some(Defect::Exits).or(self.defect(spot, release))
         {
-            Some(Ill::Exits) => self.later(20, Happening::Exit { spot, pid }),
-            Some(Ill::ExitsLater(after)) => {
-                self.later(healthy, Happening::Health { spot, pid, healthy: true });
-                self.later(healthy + after.ms(), Happening::Exit { spot, pid });
+            Some(Defect::Exits) => self.schedule(20, SimEvent::Exit { spot, pid }),
+            Some(Defect::ExitsLater(after)) => {
+                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
+                self.schedule(healthy + after.ms(), SimEvent::Exit { spot, pid });
             }
-            Some(Ill::NeverHealthy) => (),
-            Some(Ill::FallsSick(after)) => {
-                self.later(healthy, Happening::Health { spot, pid, healthy: true });
-                self.later(healthy + after.ms() + 1, Happening::Health { spot, pid, healthy: false });
+            Some(Defect::NeverHealthy) => (),
+            Some(Defect::TurnsUnhealthy(after)) => {
+                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
+                self.schedule(healthy + after.ms() + 1, SimEvent::Health { spot, pid, healthy: false });
             }
-            Some(Ill::Sick | Ill::NoExec) | None => {
-                self.later(healthy, Happening::Health { spot, pid, healthy: true });
+            Some(Defect::FailsBalancerCheck | Defect::NoExec) | None => {
+                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
             }
         }
-        self.keeper_news(spot);
+        self.notify_agent(spot);
     }
 
     pub(super) fn health(&mut self, spot: Spot, pid: u32, healthy: bool) {
         let at = self.at;
-        let Runs::Running(process) = &mut self.keeper_mut(spot).runs else { return };
+        let ProcessState::Running(process) = &mut self.keeper_mut(spot).runs else { return };
         if process.pid != pid {
             return;
         }
@@ -243,18 +240,18 @@ impl World {
         } else {
             self.service_fails(spot);
         }
-        self.users_see(spot);
-        self.told(|| format!("{spot}: {}", if healthy { "healthy" } else { "sick" }));
-        self.balancer_will_look(spot);
+        self.check_traffic(spot);
+        self.trace(|| format!("{spot}: {}", if healthy { "healthy" } else { "unhealthy" }));
+        self.schedule_health_check(spot);
     }
 
     pub(super) fn exit(&mut self, spot: Spot, pid: u32) {
-        self.ends_unasked(spot, pid, Exit::Code(1));
+        self.exit_unexpectedly(spot, pid, Exit::Code(1));
     }
 
-    pub(super) fn ends_unasked(&mut self, spot: Spot, pid: u32, exit: Exit) {
+    pub(super) fn exit_unexpectedly(&mut self, spot: Spot, pid: u32, exit: Exit) {
         let keeper = self.keeper_mut(spot);
-        let Runs::Running(process) = &keeper.runs else { return };
+        let ProcessState::Running(process) = &keeper.runs else { return };
         if process.pid != pid || process.stopping {
             return;
         }
@@ -263,40 +260,40 @@ impl World {
         self.service_fails(spot);
         let keeper = self.keeper_mut(spot);
         keeper.runs =
-            Runs::Exited { release: process.release, fence: process.fence, exit, restarts: process.restarts };
+            ProcessState::Exited { release: process.release, fence: process.fence, exit, restarts: process.restarts };
         if keeper.keep {
-            self.later(RESTART_PAUSE, Happening::Restart { spot, pid });
+            self.schedule(RESTART_PAUSE, SimEvent::Restart { spot, pid });
         }
-        self.told(|| format!("{spot}: pid {pid} ends by itself"));
-        self.keeper_news(spot);
-        self.balancer_will_look(spot);
+        self.trace(|| format!("{spot}: pid {pid} exits unexpectedly"));
+        self.notify_agent(spot);
+        self.schedule_health_check(spot);
     }
 
     pub(super) fn restart(&mut self, spot: Spot, pid: u32) {
         let keeper = self.keeper(spot);
-        let Runs::Exited { release, fence, restarts, .. } = keeper.runs.clone() else { return };
+        let ProcessState::Exited { release, fence, restarts, .. } = keeper.runs.clone() else { return };
         if keeper.keep && keeper.pid == pid && self.hosts[spot.host].power {
             self.spawn(spot, &release, fence, restarts + 1);
         }
     }
 
-    /// The process is told to stop.
+    /// Sends SIGTERM to the process.
     pub(super) fn terminate(&mut self, spot: Spot, grace: u64) {
-        let Runs::Running(process) = &mut self.keeper_mut(spot).runs else { return };
+        let ProcessState::Running(process) = &mut self.keeper_mut(spot).runs else { return };
         process.stopping = true;
         let pid = process.pid;
         let release = process.release.clone();
-        self.users_see(spot);
-        let after = if self.traits(spot.service, &release).deaf { grace + 1 } else { OBEYS.min(grace + 1) };
-        self.told(|| format!("{spot}: pid {pid} is told to stop"));
-        self.later(after, Happening::Gone { spot, pid });
+        self.check_traffic(spot);
+        let after = if self.traits(spot.service, &release).ignores_sigterm { grace + 1 } else { SHUTDOWN_MS.min(grace + 1) };
+        self.trace(|| format!("{spot}: pid {pid} gets SIGTERM"));
+        self.schedule(after, SimEvent::Gone { spot, pid });
     }
 
     pub(super) fn gone(&mut self, spot: Spot, pid: u32) {
         let keeper = self.keeper_mut(spot);
         if keeper.process().is_some_and(|process| process.pid == pid) {
-            keeper.runs = Runs::Nothing;
-            self.keeper_news(spot);
+            keeper.runs = ProcessState::Nothing;
+            self.notify_agent(spot);
         }
         let keeper = self.keeper_mut(spot);
         let waiting = std::mem::take(&mut keeper.waiting);
@@ -306,23 +303,23 @@ impl World {
                 continue;
             }
             let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
-            self.later(2, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
+            self.schedule(2, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
         }
     }
 
-    /// A program is started under the migration lock.
+    /// Starts a program under the migration lock.
     pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, task: Task) {
         self.program_starts(spot, release, task);
-        let (takes, code) = self.course_of(task, spot, release);
+        let (takes, code) = self.draw_task_result(task, spot, release);
         let keeper = self.keeper_mut(spot);
         keeper.migrations += 1;
         let number = keeper.migrations;
         let is_own = keeper.adopted && task != Task::Migrate;
         keeper.migration =
             Some(MigrationRun { release: release.clone(), fence, number, task, code, is_own, end: None });
-        self.told(|| format!("{spot}: {task} of {release} runs"));
-        self.later(takes.ms() + 1, Happening::MigrationEnds { spot, run: number });
-        self.keeper_news(spot);
+        self.trace(|| format!("{spot}: {task} of {release} runs"));
+        self.schedule(takes.ms() + 1, SimEvent::MigrationEnds { spot, run: number });
+        self.notify_agent(spot);
     }
 
     pub(super) fn migration_ends(&mut self, spot: Spot, run: u64) {
@@ -336,7 +333,7 @@ impl World {
         self.end_migration(spot, exit, code == 0);
     }
 
-    pub(super) fn end_migration(&mut self, spot: Spot, exit: Exit, well: bool) {
+    pub(super) fn end_migration(&mut self, spot: Spot, exit: Exit, succeeded: bool) {
         let Some(migration) = &mut self.keeper_mut(spot).migration else { return };
         if migration.end.is_some() {
             return;
@@ -345,21 +342,21 @@ impl World {
         let release = migration.release.clone();
         let task = migration.task;
         let fence = migration.fence;
-        if well && self.scenario.has_advice {
+        if succeeded && self.scenario.has_advice {
             self.storage.succeed(&self.traits(spot.service, &release).release(), task, fence);
         }
-        self.told(|| format!("{spot}: {task} of {release} ends: {exit:?}"));
-        self.watch(|invariants, world| {
-            if well {
+        self.trace(|| format!("{spot}: {task} of {release} ends: {exit:?}"));
+        self.check_invariants(|invariants, world| {
+            if succeeded {
                 invariants.task_succeeded(world, spot, &release, task);
             }
             Ok(())
         });
-        self.keeper_news(spot);
+        self.notify_agent(spot);
     }
 
-    /// A keeper is gone with its record and with what it ran; another one is there, which knows nothing. Not between the start of a migration and
-    /// the agent's note that it runs: after that moment nobody could know that it was started.
+    /// Replaces a keeper, losing its record and processes. This is skipped between the start of a migration and the
+    /// agent's note of it, because no evidence of the start would remain.
     pub(super) fn record_lost(&mut self, spot: Spot) {
         let note = self.hosts[spot.host].disks[spot.service].ledger.migration.as_ref();
         if note.is_some_and(|note| note.state == MigrationProgress::Called) {
@@ -367,7 +364,7 @@ impl World {
         }
         self.hosts[spot.host].disturbed = self.at;
         let boot = self.hosts[spot.host].boots;
-        self.later(SERVES_AGAIN, Happening::Serves { host: spot.host, boot });
+        self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host: spot.host, boot });
         self.end_migration(spot, Exit::Unknown, false);
         self.service_fails(spot);
         let keeper = self.keeper_mut(spot);
@@ -377,22 +374,22 @@ impl World {
             let gone =
                 ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
-            self.later(1, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
+            self.schedule(1, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
         }
-        self.keeper_news(spot);
-        self.balancer_will_look(spot);
+        self.notify_agent(spot);
+        self.schedule_health_check(spot);
     }
 
-    /// The keeper tells the agent, unasked, that something has changed.
-    pub(super) fn keeper_news(&mut self, spot: Spot) {
-        self.users_see(spot);
+    /// Notifies the agent of a change in the keeper's state.
+    pub(super) fn notify_agent(&mut self, spot: Spot) {
+        self.check_traffic(spot);
         let keeper = self.keeper_mut(spot);
         keeper.change += 1;
         let event = Box::new(Event::ProcessChanged(self.observed(spot)));
         let run = self.hosts[spot.host].runs;
         if self.hosts[spot.host].agent.is_some() {
-            let after = self.chance.between(1, 5);
-            self.later(after, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
+            let after = self.rng.between(1, 5);
+            self.schedule(after, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
         }
     }
 }

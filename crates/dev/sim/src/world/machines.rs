@@ -1,19 +1,19 @@
-//! The host machines: what they are handed, and what becomes of what they want done.
+//! Delivers events to the host machines, and dispatches their effects.
 
 use model::{
     fleet::{Act, PhaseKind, Report},
     host::{Effect, Event, Setup},
 };
 
-use super::{From, Happening, World};
+use super::{Origin, SimEvent, World};
 use crate::{
     HostNo, ServiceNo,
-    coverage::{Group, effect_word, phase_word},
+    coverage::{Group, effect_label, phase_label},
     scenario::Work,
 };
 
 impl World {
-    /// What a host's configuration says of a service.
+    /// A host's configuration of a service.
     pub(crate) fn setup(&self, host: HostNo, service: ServiceNo) -> Setup {
         let spec = self.scenario.service(service);
         Setup {
@@ -22,8 +22,8 @@ impl World {
             notifies_ready: false,
             instances: spec.instances,
             instances_at_once: spec.instances_at_once,
-            // Some hosts lack the key, and a mistake takes it away for a while.
-            beside: (spec.beside && host % 4 != 3 && self.hosts[host].odd[service] == 0).then_some(180),
+            // Some hosts lack the key, and a configuration error removes it temporarily.
+            beside: (spec.beside && host % 4 != 3 && self.hosts[host].config_errors[service] == 0).then_some(180),
             seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
         }
     }
@@ -36,15 +36,15 @@ impl World {
         }
         let Some(agent) = &mut here.agent else { return };
         let machine = &mut agent.machines[service];
-        if machine.asked != Some(at) {
+        if machine.wake_at != Some(at) {
             return;
         }
-        machine.asked = None;
-        self.hand_over(host, service, run, Event::DeadlinePassed);
+        machine.wake_at = None;
+        self.deliver(host, service, run, Event::DeadlinePassed);
     }
 
-    /// Hands a machine an event, and begins what it wants done.
-    pub(super) fn hand_over(&mut self, host: HostNo, service: ServiceNo, run: u64, event: Event) {
+    /// Delivers an event to a machine, and starts its effects.
+    pub(super) fn deliver(&mut self, host: HostNo, service: ServiceNo, run: u64, event: Event) {
         let now = self.hosts[host].clock.read(self.at);
         let here = &mut self.hosts[host];
         if here.runs != run {
@@ -63,11 +63,11 @@ impl World {
         let effects = machine.host.handle(event, now);
         let after = machine.host.ledger().change.as_ref().map(|change| change.phase.kind());
         if phase != after {
-            let word = phase_word(&after.unwrap_or(PhaseKind::Steady));
-            self.coverage.met(Group::Phase, word);
-            self.told(|| format!("h{host} {}: {word}", service));
+            let word = phase_label(&after.unwrap_or(PhaseKind::Steady));
+            self.coverage.hit(Group::Phase, word);
+            self.trace(|| format!("h{host} {}: {word}", service));
         }
-        for effect in self.in_any_order(effects) {
+        for effect in self.shuffle_effects(effects) {
             if !self.survives(host) {
                 return;
             }
@@ -76,15 +76,15 @@ impl World {
                 return;
             }
         }
-        self.ask_again(host, service, run);
+        self.schedule_deadline(host, service, run);
     }
 
-    /// Only the ledger has an order: it is written before whatever follows it begins.
-    fn in_any_order(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
+    /// Shuffles the effects. The ledger is still written before any effect that follows it.
+    fn shuffle_effects(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
         let mut order: Vec<Effect> = Vec::with_capacity(effects.len());
         let mut written = 0;
         for effect in effects {
-            let at = written + self.chance.index(order.len() - written + 1);
+            let at = written + self.rng.index(order.len() - written + 1);
             if let Effect::Persist(_) = effect {
                 written = at + 1;
             }
@@ -93,27 +93,27 @@ impl World {
         order
     }
 
-    /// Whether an agent that is to die at an effect lives on.
+    /// Counts down to a planned crash, and returns whether the agent survives this effect.
     fn survives(&mut self, host: HostNo) -> bool {
-        let Some((left, down)) = self.hosts[host].doom else { return true };
+        let Some((left, down)) = self.hosts[host].planned_crash else { return true };
         if let Some(left) = left.checked_sub(1) {
-            self.hosts[host].doom = Some((left, down));
+            self.hosts[host].planned_crash = Some((left, down));
             return true;
         }
-        self.hosts[host].doom = None;
+        self.hosts[host].planned_crash = None;
         self.kill_agent(host);
-        self.later(down, Happening::Start { host });
+        self.schedule(down, SimEvent::Start { host });
         false
     }
 
     fn begin_effect(&mut self, host: HostNo, service: ServiceNo, run: u64, effect: Effect) {
-        self.coverage.met(Group::Effect, effect_word(&effect));
+        self.coverage.hit(Group::Effect, effect_label(&effect));
         match effect {
             Effect::Persist(ledger) => {
-                if self.hosts[host].full > 0 {
-                    // What cannot be written down is not done: the agent ends.
+                if self.hosts[host].disk_full > 0 {
+                    // An agent that cannot write its ledger exits without acting.
                     self.kill_agent(host);
-                    return self.later(2000, Happening::Start { host });
+                    return self.schedule(2000, SimEvent::Start { host });
                 }
                 let here = &mut self.hosts[host].disks[service].ledger;
                 let begins = here.change.is_none() && ledger.change.is_some();
@@ -124,26 +124,26 @@ impl World {
                 *here = *ledger;
                 let wants = self.hosts[host].disks[service].ledger.serving.as_ref();
                 let runs = self.keeper(self.front(host, service)).process().map(|process| &process.release);
-                // What is not there at the end of its change has to come back in its time.
+                // A process that is missing at the end of its change gets time to come back.
                 if ends.is_some() && wants.map(|release| &release.id) != runs {
                     self.hosts[host].disturbed = self.at;
                 }
                 if let Some(fence) = ends {
-                    self.watch(|invariants, world| invariants.ends(world, host, service, fence));
+                    self.check_invariants(|invariants, world| invariants.ends(world, host, service, fence));
                 }
-                self.watch(|invariants, world| invariants.batches.stored(world, world.front(host, service)));
+                self.check_invariants(|invariants, world| invariants.batches.stored(world, world.front(host, service)));
                 if begins {
-                    self.amid(host, service, Work::Change);
+                    self.trigger_fault(host, service, Work::Change);
                 }
             }
-            Effect::Log(text) => self.told(|| format!("h{host} {service} logs: {text}")),
+            Effect::Log(text) => self.trace(|| format!("h{host} {service} logs: {text}")),
             Effect::Propose { id, report } => {
                 let act = self.report(host, service, report);
-                self.submit(host, From::Machine { service, id }, act);
+                self.submit(host, Origin::Machine { service, id }, act);
             }
             effect => {
-                let after = if is_near(&effect) { 1 } else { self.way() };
-                self.later(after, Happening::Call { host, service, run, effect: Box::new(effect) });
+                let after = if is_local(&effect) { 1 } else { self.call_latency() };
+                self.schedule(after, SimEvent::Call { host, service, run, effect: Box::new(effect) });
             }
         }
     }
@@ -154,23 +154,23 @@ impl World {
         Act::Report { host, service, report }
     }
 
-    fn ask_again(&mut self, host: HostNo, service: ServiceNo, run: u64) {
+    fn schedule_deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
         let at = self.at;
         let here = &mut self.hosts[host];
         let Some(agent) = &mut here.agent else { return };
         let machine = &mut agent.machines[service];
         let Some(due) = machine.host.deadline() else {
-            machine.asked = None;
+            machine.wake_at = None;
             return;
         };
         let due = here.clock.when(due).max(at + 1);
-        if machine.asked != Some(due) {
-            machine.asked = Some(due);
-            self.later_at(due, Happening::Deadline { host, service, run });
+        if machine.wake_at != Some(due) {
+            machine.wake_at = Some(due);
+            self.schedule_at(due, SimEvent::Deadline { host, service, run });
         }
     }
 
-    /// The agent of a host goes on where it was frozen.
+    /// Resumes a frozen agent.
     pub(super) fn thaw(&mut self, host: HostNo) {
         let run = self.hosts[host].runs;
         for service in 0..self.services.len() {
@@ -180,18 +180,18 @@ impl World {
                 waiting.push(Event::DeadlinePassed);
             }
             for event in waiting {
-                self.hand_over(host, service, run, event);
+                self.deliver(host, service, run, event);
             }
-            self.ask_again(host, service, run);
+            self.schedule_deadline(host, service, run);
         }
-        self.reconsider();
+        self.elect_if_needed();
     }
 }
 
 /// Calls that do not leave the host.
-fn is_near(effect: &Effect) -> bool {
+fn is_local(effect: &Effect) -> bool {
     if let Effect::Beside(effect) = effect {
-        return is_near(effect);
+        return is_local(effect);
     }
     matches!(
         effect,

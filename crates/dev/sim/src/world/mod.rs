@@ -1,4 +1,4 @@
-//! Lets a scenario happen: one queue of events in true time, and whatever each of them leads to.
+//! Runs a scenario as a discrete-event simulation, with one queue ordered by true time.
 
 pub(crate) mod advice;
 mod agents;
@@ -7,18 +7,18 @@ mod database;
 mod effects;
 mod faults;
 mod gates;
-mod happening;
+mod events;
 pub(crate) mod jobs;
 mod keeper;
-mod leading;
+mod leader;
 mod machines;
 mod network;
-mod people;
+mod clients;
 mod secrets;
 mod settling;
 mod spot;
 mod stores;
-mod words;
+mod trace;
 
 use std::{
     cell::RefCell,
@@ -36,46 +36,42 @@ use model::{
 pub(crate) use self::{
     agents::HostSim,
     balancer::{Balancer, Target},
-    happening::{From, Happening, Letter},
-    keeper::{Keeper, Runs},
-    leading::{Leader, SILENT_AFTER},
+    events::{Origin, SimEvent, Proposal},
+    keeper::{Keeper, ProcessState},
+    leader::{Leader, SILENT_AFTER},
     network::Network,
-    people::Pushed,
+    clients::Pushed,
     spot::{SPOTS, Spot},
 };
 use crate::{
-    At, Chance, Coverage, HostNo, Scenario, ServiceNo,
+    At, Rng, Coverage, HostNo, Scenario, ServiceNo,
     coverage::Exception,
     gates::{Gates, Moment},
     invariants::Invariants,
     scenario::Item,
 };
 
-/// A run that comes here goes in circles.
+/// A run with more events is in a loop.
 const EVENTS_LIMIT: u64 = 3_000_000;
 
-/// Wall clocks show something from 1970 to a hundred years later, in milliseconds.
-const WALL: u64 = 100 * 365 * 24 * 3600 * 1000;
+/// Wall clocks show any time within a hundred years from 1970.
+const WALL_RANGE_MS: u64 = 100 * 365 * 24 * 3600 * 1000;
 
-/// A promise that was broken.
+/// A broken promise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Broken {
-    /// Which, or what else is wrong.
+pub(crate) struct Violation {
+    /// The name of the promise or check.
     pub(crate) promise: &'static str,
-    /// How.
     pub(crate) text: String,
-    /// When.
     pub(crate) at: At,
 }
 
-/// What became of a run.
 #[derive(Debug, Clone)]
-pub(crate) struct Ended {
+pub(crate) struct RunResult {
     /// The first promise that was broken.
-    pub(crate) broken: Option<Broken>,
-    /// What was met.
+    pub(crate) violation: Option<Violation>,
     pub(crate) coverage: Coverage,
-    /// Rollouts that came to an end.
+    /// The number of rollouts that ended.
     pub(crate) rollouts: u64,
     /// Log entries.
     pub(crate) entries: u64,
@@ -83,44 +79,44 @@ pub(crate) struct Ended {
     pub(crate) events: u64,
     /// True time that passed.
     pub(crate) lasted: At,
-    /// Each step in words, where that was asked for.
-    pub(crate) story: Vec<String>,
+    /// A line for each step, if tracing is on.
+    pub(crate) trace: Vec<String>,
     /// The committed commands.
     pub(crate) log: Vec<Command>,
 }
 
-/// Everything.
+/// The whole state of a simulation.
 pub(crate) struct World {
     pub(crate) at: At,
     queue: BinaryHeap<Reverse<(At, u64, Slot)>>,
-    slots: Vec<Option<Happening>>,
+    slots: Vec<Option<SimEvent>>,
     free: Vec<usize>,
     counter: u64,
     pub(crate) scenario: Scenario,
-    pub(crate) chance: Chance,
-    /// The state that the log leads to.
+    pub(crate) rng: Rng,
+    /// The committed state.
     pub(crate) fleet: Arc<Fleet>,
     since_snapshot: u64,
-    pub(crate) letters: Vec<Letter>,
+    pub(crate) proposals: Vec<Proposal>,
     pub(crate) hosts: Vec<HostSim>,
     pub(crate) names: BTreeMap<HostId, HostNo>,
     pub(crate) services: Vec<ServiceName>,
     pub(crate) balancers: Vec<Balancer>,
     pub(crate) network: Network,
     pub(crate) leaders: Vec<Leader>,
-    pub(crate) reigns: u64,
+    pub(crate) terms: u64,
     pub(crate) pushed: Vec<Pushed>,
-    pub(crate) people: u64,
+    pub(crate) client_requests: u64,
     /// The grants in which a host has been stuck, according to its own disk.
     pub(crate) got_stuck: BTreeSet<(HostNo, ServiceNo, Fence)>,
     /// With `--advice`: the real database and its backups.
     pub(crate) storage: advice::Storage,
     pub(crate) on_call: advice::OnCall,
-    pub(crate) secrets: secrets::Truth,
+    pub(crate) secrets: secrets::SecretsState,
     pub(crate) jobs: jobs::Jobs,
     /// Releases of which a process was killed, or made to fail, from outside.
     pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
-    /// Items that wait for a host to come to its work, and until when.
+    /// The triggered faults that are armed, each with its expiry.
     armed: Vec<(usize, At)>,
     pub(crate) settling: bool,
     settles_until: At,
@@ -129,44 +125,44 @@ pub(crate) struct World {
     /// With gates: when the leaders planned their proposals, by proposer and sequence.
     planned: BTreeMap<(String, u64), Moment>,
     pub(crate) invariants: Option<Box<Invariants>>,
-    pub(crate) broken: Option<Broken>,
+    pub(crate) violation: Option<Violation>,
     pub(crate) coverage: Coverage,
     /// The invariants count their exceptions here, although they only read the world.
     exceptions: RefCell<Coverage>,
     pub(crate) rollouts: u64,
-    pub(crate) story: Option<Vec<String>>,
+    pub(crate) trace: Option<Vec<String>>,
     committed: Vec<Command>,
 }
 
 type Slot = usize;
 
-/// Runs a scenario to its end, or until a promise is broken. With `tell`, says each step in words.
-pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
-    let mut world = World::new(scenario.clone(), tell);
+/// Runs a scenario to its end, or until a promise is broken. `with_trace` records a line for each step.
+pub(crate) fn run(scenario: &Scenario, with_trace: bool) -> RunResult {
+    let mut world = World::new(scenario.clone(), with_trace);
     let events = world.play();
-    let met = if scenario.has_advice {
+    let counted = if scenario.has_advice {
         world.on_call.coverage
     } else if scenario.has_jobs {
         world.jobs.coverage
     } else {
         world.coverage
     };
-    let mut coverage = world.gates.map_or(met, |gates| gates.coverage);
+    let mut coverage = world.gates.map_or(counted, |gates| gates.coverage);
     coverage.add(world.exceptions.get_mut());
-    Ended {
-        broken: world.broken,
+    RunResult {
+        violation: world.violation,
         coverage,
         rollouts: world.rollouts,
         entries: world.fleet.revision.0,
         events,
         lasted: world.at,
-        story: world.story.unwrap_or_default(),
+        trace: world.trace.unwrap_or_default(),
         log: world.committed,
     }
 }
 
 impl World {
-    fn new(scenario: Scenario, tell: bool) -> Self {
+    fn new(scenario: Scenario, with_trace: bool) -> Self {
         let services: Vec<ServiceName> = scenario
             .services
             .iter()
@@ -178,24 +174,24 @@ impl World {
             slots: Vec::new(),
             free: Vec::new(),
             counter: 0,
-            chance: Chance::new(scenario.seed, 2),
+            rng: Rng::new(scenario.seed, 2),
             fleet: Arc::default(),
             since_snapshot: 0,
-            letters: Vec::new(),
+            proposals: Vec::new(),
             hosts: Vec::new(),
             names: BTreeMap::new(),
             balancers: services.iter().map(|_| Balancer::default()).collect(),
             services,
             network: Network::default(),
             leaders: Vec::new(),
-            reigns: 0,
+            terms: 0,
             pushed: Vec::new(),
-            people: 0,
+            client_requests: 0,
             killed: BTreeSet::new(),
             got_stuck: BTreeSet::new(),
             storage: advice::Storage::default(),
             on_call: advice::OnCall::default(),
-            secrets: secrets::Truth::default(),
+            secrets: secrets::SecretsState::default(),
             jobs: jobs::Jobs::default(),
             armed: Vec::new(),
             settling: false,
@@ -204,11 +200,11 @@ impl World {
             gates: scenario.has_gates.then(Gates::default),
             planned: BTreeMap::new(),
             invariants: Some(Box::new(Invariants::new(&scenario))),
-            broken: None,
+            violation: None,
             coverage: Coverage::default(),
             exceptions: RefCell::default(),
             rollouts: 0,
-            story: tell.then(Vec::new),
+            trace: with_trace.then(Vec::new),
             committed: Vec::new(),
             scenario,
         };
@@ -216,10 +212,10 @@ impl World {
             world.add_host();
         }
         if world.scenario.has_advice {
-            world.later(1000, Happening::Tidy);
+            world.schedule(1000, SimEvent::OperatorRound);
         }
         for number in 0..world.scenario.items.len() {
-            world.later_at(world.scenario.items[number].0, Happening::Item(number));
+            world.schedule_at(world.scenario.items[number].0, SimEvent::Item(number));
         }
         world
     }
@@ -227,7 +223,7 @@ impl World {
     fn play(&mut self) -> u64 {
         let faults_end = self.scenario.ends() + 1;
         let mut events = 0;
-        while self.broken.is_none() {
+        while self.violation.is_none() {
             let next = self.queue.peek().map(|Reverse((at, ..))| *at);
             if !self.settling && next.is_none_or(|at| faults_end < at) {
                 self.at = faults_end;
@@ -237,111 +233,111 @@ impl World {
                 break;
             }
             let Some(Reverse((at, _, slot))) = self.queue.pop() else {
-                self.break_promise("liveness", "nothing happens any more".into());
+                self.break_promise("liveness", "the event queue is empty".into());
                 break;
             };
             self.at = self.at.max(at);
-            let Some(happening) = self.slots[slot].take() else { continue };
+            let Some(scheduled) = self.slots[slot].take() else { continue };
             self.free.push(slot);
-            self.happen(happening);
+            self.dispatch(scheduled);
             events += 1;
             if events > EVENTS_LIMIT {
-                self.break_promise("liveness", "it goes in circles".into());
+                self.break_promise("liveness", "the event limit is exceeded".into());
             }
         }
         events
     }
 
-    /// Lets it happen after so many milliseconds.
-    pub(crate) fn later(&mut self, after: u64, happening: Happening) {
-        self.later_at(self.at + after, happening);
+    /// Schedules an event `after` milliseconds from now.
+    pub(crate) fn schedule(&mut self, after: u64, scheduled: SimEvent) {
+        self.schedule_at(self.at + after, scheduled);
     }
 
-    pub(crate) fn later_at(&mut self, at: At, happening: Happening) {
+    pub(crate) fn schedule_at(&mut self, at: At, scheduled: SimEvent) {
         self.counter += 1;
         let slot = match self.free.pop() {
             Some(slot) => {
-                self.slots[slot] = Some(happening);
+                self.slots[slot] = Some(scheduled);
                 slot
             }
             None => {
-                self.slots.push(Some(happening));
+                self.slots.push(Some(scheduled));
                 self.slots.len() - 1
             }
         };
         self.queue.push(Reverse((at, self.counter, slot)));
     }
 
-    /// What a frozen host's processes do waits until it thaws.
-    fn is_frozen(&self, happening: &Happening) -> bool {
-        match happening {
-            Happening::Health { spot, .. }
-            | Happening::Exit { spot, .. }
-            | Happening::Restart { spot, .. }
-            | Happening::Gone { spot, .. }
-            | Happening::MigrationEnds { spot, .. } => self.hosts[spot.host].stopped != 0,
+    /// Process events on a frozen host wait until it thaws.
+    fn is_frozen(&self, scheduled: &SimEvent) -> bool {
+        match scheduled {
+            SimEvent::Health { spot, .. }
+            | SimEvent::Exit { spot, .. }
+            | SimEvent::Restart { spot, .. }
+            | SimEvent::Gone { spot, .. }
+            | SimEvent::MigrationEnds { spot, .. } => self.hosts[spot.host].stopped != 0,
             _ => false,
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
-        if self.is_frozen(&happening) {
-            return self.later(300, happening);
+    fn dispatch(&mut self, scheduled: SimEvent) {
+        if self.is_frozen(&scheduled) {
+            return self.schedule(300, scheduled);
         }
-        match happening {
-            Happening::Item(number) => self.begin(number),
-            Happening::Over(number) => self.end(number),
-            Happening::ToMachine { host, service, run, event } => {
-                self.hand_over(host, service, run, *event);
+        match scheduled {
+            SimEvent::Item(number) => self.begin(number),
+            SimEvent::ItemEnds(number) => self.end(number),
+            SimEvent::ToMachine { host, service, run, event } => {
+                self.deliver(host, service, run, *event);
             }
-            Happening::Deadline { host, service, run } => self.deadline(host, service, run),
-            Happening::Call { host, service, run, effect } => self.call(host, service, run, *effect),
-            Happening::Offer { host, run, letter } => self.offer(host, run, letter),
-            Happening::Arrives { letter, from } => self.arrives(letter, from),
-            Happening::Answered { letter, run } => self.answered(letter, run),
-            Happening::Learn { host } => self.learn(host),
-            Happening::Sight { host, run } => self.sight(host, run),
-            Happening::Heard { host } => self.heard(host),
-            Happening::Elect => self.elect(),
-            Happening::Plan { reign } => self.plan(reign),
-            Happening::Propose { reign } => self.propose_planned(reign),
-            Happening::Deposed { reign } => self.leaders.retain(|leader| leader.reign != reign),
-            Happening::Health { spot, pid, healthy } => self.health(spot, pid, healthy),
-            Happening::Exit { spot, pid } => self.exit(spot, pid),
-            Happening::Restart { spot, pid } => self.restart(spot, pid),
-            Happening::Gone { spot, pid } => self.gone(spot, pid),
-            Happening::MigrationEnds { spot, run } => self.migration_ends(spot, run),
-            Happening::Check { spot } => self.check(spot),
-            Happening::Start { host } => self.start_agent(host),
-            Happening::Bounce { host } => self.restart_agent(host),
-            Happening::Succeeds { host } => self.remove_old(host),
-            Happening::Enrols { host, run } => self.enrol_once_more(host, run),
-            Happening::Evidence { host } => self.evidence(host),
-            Happening::Serves { host, boot } => self.must_serve(host, boot),
-            Happening::Asks { letter, tries } => self.asks(letter, tries),
-            Happening::Registers { spot, leaves } => self.registers(spot, leaves),
-            Happening::Tidy if self.scenario.has_advice => self.follow_advice(),
-            Happening::Tidy => self.tidy(),
+            SimEvent::Deadline { host, service, run } => self.deadline(host, service, run),
+            SimEvent::Call { host, service, run, effect } => self.call(host, service, run, *effect),
+            SimEvent::SendProposal { host, run, proposal } => self.send_proposal(host, run, proposal),
+            SimEvent::ProposalArrives { proposal, from } => self.receive_proposal(proposal, from),
+            SimEvent::Answered { proposal, run } => self.answered(proposal, run),
+            SimEvent::Learn { host } => self.learn(host),
+            SimEvent::SendSighting { host, run } => self.send_sighting(host, run),
+            SimEvent::SightingArrives { host } => self.heard(host),
+            SimEvent::Elect => self.elect(),
+            SimEvent::Plan { term } => self.plan(term),
+            SimEvent::Propose { term } => self.propose_planned(term),
+            SimEvent::Deposed { term } => self.leaders.retain(|leader| leader.term != term),
+            SimEvent::Health { spot, pid, healthy } => self.health(spot, pid, healthy),
+            SimEvent::Exit { spot, pid } => self.exit(spot, pid),
+            SimEvent::Restart { spot, pid } => self.restart(spot, pid),
+            SimEvent::Gone { spot, pid } => self.gone(spot, pid),
+            SimEvent::MigrationEnds { spot, run } => self.migration_ends(spot, run),
+            SimEvent::Check { spot } => self.check(spot),
+            SimEvent::Start { host } => self.start_agent(host),
+            SimEvent::RestartAgent { host } => self.restart_agent(host),
+            SimEvent::RemovePredecessor { host } => self.remove_old(host),
+            SimEvent::RetryEnrolment { host, run } => self.retry_enrolment(host, run),
+            SimEvent::Evidence { host } => self.commit_departure(host),
+            SimEvent::CheckServing { host, boot } => self.must_serve(host, boot),
+            SimEvent::ClientRequest { proposal, tries } => self.try_client_request(proposal, tries),
+            SimEvent::LateRegistration { spot, leaves } => self.register_late(spot, leaves),
+            SimEvent::OperatorRound if self.scenario.has_advice => self.follow_advice(),
+            SimEvent::OperatorRound => self.operator_round(),
         }
     }
 
-    /// A command in somebody's name. What his wall clock shows is anything: nothing may be decided by it.
+    /// Builds a command with an arbitrary wall time, because no decision may depend on that.
     pub(crate) fn command(proposer: String, sequence: u64, act: Act) -> Command {
-        let drawn =
+        let hash =
             proposer.bytes().fold(sequence, |all, byte| all.wrapping_mul(31).wrapping_add(byte.into()));
-        let at = WallTime(drawn.wrapping_mul(0x9E37_79B9_7F4A_7C15) % WALL);
+        let at = WallTime(hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) % WALL_RANGE_MS);
         Command { proposer, sequence, at, act }
     }
 
-    /// Has the invariants look.
-    pub(crate) fn watch(
+    /// Runs a check, and records its violation.
+    pub(crate) fn check_invariants(
         &mut self,
-        look: impl FnOnce(&mut Invariants, &Self) -> Result<(), (&'static str, String)>,
+        check: impl FnOnce(&mut Invariants, &Self) -> Result<(), (&'static str, String)>,
     ) {
         let Some(mut invariants) = self.invariants.take() else { return };
-        let found = look(&mut invariants, self);
+        let verdict = check(&mut invariants, self);
         self.invariants = Some(invariants);
-        if let Err((promise, text)) = found {
+        if let Err((promise, text)) = verdict {
             self.break_promise(promise, text);
         }
     }
@@ -352,53 +348,51 @@ impl World {
     }
 
     pub(crate) fn break_promise(&mut self, promise: &'static str, text: String) {
-        self.told(|| format!("BROKEN {promise}: {text}"));
+        self.trace(|| format!("BROKEN {promise}: {text}"));
         let at = self.at;
-        self.broken.get_or_insert(Broken { promise, text, at });
+        self.violation.get_or_insert(Violation { promise, text, at });
     }
 
-    /// Says a step in words, where somebody listens.
-    pub(crate) fn told(&mut self, words: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.push(format!("{:>8}.{:03}  {}", self.at / 1000, self.at % 1000, words()));
+    /// Adds a line to the trace, if tracing is on.
+    pub(crate) fn trace(&mut self, line: impl FnOnce() -> String) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{:>8}.{:03}  {}", self.at / 1000, self.at % 1000, line()));
         }
     }
 
-    /// How long a message takes.
-    pub(crate) fn message(&mut self) -> u64 {
-        let most = self.scenario.noise.message;
-        self.chance.between(1, most)
+    pub(crate) fn message_latency(&mut self) -> u64 {
+        let max = self.scenario.noise.message;
+        self.rng.between(1, max)
     }
 
-    /// How long a call to the outside takes, one way.
-    pub(crate) fn way(&mut self) -> u64 {
-        let most = self.scenario.noise.call;
-        self.chance.between(1, most)
+    /// The one-way latency of an external call.
+    pub(crate) fn call_latency(&mut self) -> u64 {
+        let max = self.scenario.noise.call;
+        self.rng.between(1, max)
     }
 
     /// Whether this message is lost.
     pub(crate) fn is_lost(&mut self) -> bool {
         let lost = self.scenario.noise.lost;
-        !self.settling && self.chance.per_mille(lost)
+        !self.settling && self.rng.per_mille(lost)
     }
 
-    /// The item of this number.
     pub(crate) fn item(&self, number: usize) -> Item {
         self.scenario.items[number].1.clone()
     }
 
-    /// The place of a host.
+    /// The index of a host.
     pub(crate) fn number(&self, host: &HostId) -> Option<HostNo> {
         self.names.get(host).copied()
     }
 
-    /// Whether the fleet means this machine by its name, and not one that had it before.
-    pub(crate) fn is_meant(&self, host: HostNo) -> bool {
+    /// Whether the fleet's record is of this machine, and not of a predecessor with the same name.
+    pub(crate) fn is_recorded_machine(&self, host: HostNo) -> bool {
         let here = &self.hosts[host];
         self.fleet.hosts.get(&here.name).is_some_and(|known| known.state == here.state)
     }
 
-    /// The place of a service.
+    /// The index of a service.
     pub(crate) fn service_number(&self, name: &ServiceName) -> Option<ServiceNo> {
         self.services.iter().position(|other| other == name)
     }

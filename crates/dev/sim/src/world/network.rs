@@ -1,15 +1,15 @@
-//! Who hears whom.
+//! Network partitions and majorities.
 
 use std::collections::BTreeMap;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::HostNo;
 
-/// What cuts hosts off from each other. Cuts are counted, as several may be on the same way.
+/// The active network faults. They are counted, because several can affect one link.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Network {
-    deaf: BTreeMap<HostNo, u32>,
-    mute: BTreeMap<HostNo, u32>,
+    drop_inbound: BTreeMap<HostNo, u32>,
+    drop_outbound: BTreeMap<HostNo, u32>,
     apart: BTreeMap<(HostNo, HostNo), u32>,
     split: BTreeMap<u16, u32>,
 }
@@ -20,15 +20,15 @@ fn count<K: Ord>(map: &mut BTreeMap<K, u32>, key: K, more: bool) {
 }
 
 impl Network {
-    pub(crate) fn deaf(&mut self, host: HostNo, begins: bool) {
-        count(&mut self.deaf, host, begins);
+    pub(crate) fn drop_inbound(&mut self, host: HostNo, begins: bool) {
+        count(&mut self.drop_inbound, host, begins);
     }
 
-    pub(crate) fn mute(&mut self, host: HostNo, begins: bool) {
-        count(&mut self.mute, host, begins);
+    pub(crate) fn drop_outbound(&mut self, host: HostNo, begins: bool) {
+        count(&mut self.drop_outbound, host, begins);
     }
 
-    pub(crate) fn apart(&mut self, one: HostNo, other: HostNo, begins: bool) {
+    pub(crate) fn cut_link(&mut self, one: HostNo, other: HostNo, begins: bool) {
         count(&mut self.apart, (one.min(other), one.max(other)), begins);
     }
 
@@ -40,14 +40,14 @@ impl Network {
         *self = Self::default();
     }
 
-    /// Whether what `from` sends comes to `to`, if both are up.
-    pub(crate) fn carries(&self, from: HostNo, to: HostNo) -> bool {
+    /// Whether messages from `from` reach `to`, if both are up.
+    pub(crate) fn can_send(&self, from: HostNo, to: HostNo) -> bool {
         let zero = |times: Option<&u32>| times.copied().unwrap_or_default() == 0;
         let on = |side: u16, host: HostNo| side >> (host % 16) & 1;
         let apart = |(side, times): (&u16, &u32)| *times > 0 && on(*side, from) != on(*side, to);
         from == to
-            || zero(self.mute.get(&from))
-                && zero(self.deaf.get(&to))
+            || zero(self.drop_outbound.get(&from))
+                && zero(self.drop_inbound.get(&to))
                 && zero(self.apart.get(&(from.min(to), from.max(to))))
                 && !self.split.iter().any(apart)
     }
@@ -60,45 +60,44 @@ impl World {
         host.agent.is_some() && host.frozen == 0
     }
 
-    /// Whether two agents can ask and answer each other now.
-    pub(crate) fn hear_each_other(&self, one: HostNo, other: HostNo) -> bool {
+    /// Whether two agents can reach each other.
+    pub(crate) fn are_connected(&self, one: HostNo, other: HostNo) -> bool {
         self.is_awake(one)
             && self.is_awake(other)
-            && self.network.carries(one, other)
-            && self.network.carries(other, one)
+            && self.network.can_send(one, other)
+            && self.network.can_send(other, one)
     }
 
     /// The hosts that vote: the oldest that have not departed.
     pub(crate) fn voters(&self) -> Vec<HostNo> {
-        let there: Vec<HostNo> = (0..self.hosts.len())
-            .filter(|host| {
-                let here = &self.hosts[*host];
-                match self.fleet.hosts.get(&here.name) {
-                    Some(record) => record.departed.is_none() && record.state == here.state,
-                    None => *host < self.scenario.hosts,
-                }
-            })
-            .collect();
-        let votes = match there.len() {
+        let is_member = |host: &HostNo| {
+            let here = &self.hosts[*host];
+            match self.fleet.hosts.get(&here.name) {
+                Some(record) => record.departed.is_none() && record.state == here.state,
+                None => *host < self.scenario.hosts,
+            }
+        };
+        let members: Vec<HostNo> = (0..self.hosts.len()).filter(is_member).collect();
+        let votes = match members.len() {
             0..=2 => 1,
             3 | 4 => 3,
             _ => 5,
         };
-        there.into_iter().take(votes).collect()
+        members.into_iter().take(votes).collect()
     }
 
-    /// Whether this host hears, and is heard by, a majority of the voters.
+    /// Whether this host is connected to a majority of the voters.
     pub(crate) fn has_majority(&self, host: HostNo) -> bool {
         let voters = self.voters();
-        let with = voters.iter().filter(|voter| self.hear_each_other(host, **voter)).count();
-        voters.len() < 2 * with
+        let connected = voters.iter().filter(|voter| self.are_connected(host, **voter)).count();
+        voters.len() < 2 * connected
     }
 
-    /// Something has changed about who hears whom.
-    pub(crate) fn reconsider(&mut self) {
+    /// Schedules an election if no leader has a majority.
+    pub(crate) fn elect_if_needed(&mut self) {
         if self.leader().is_none_or(|leader| !self.has_majority(leader)) {
-            let after = self.chance.between(150, 1500);
-            self.later(after, Happening::Elect);
+            let after = self.rng.between(150, 1500);
+            self.schedule(after, SimEvent::Elect);
         }
     }
 }

@@ -8,12 +8,12 @@ use model::{
     secrets::{BatchId, Held},
 };
 
-use super::{From, World};
+use super::{Origin, World};
 use crate::{HostNo, ServiceNo, invariants::Applied};
 
 /// The facts about secrets, kept apart from the fleet's records.
 #[derive(Default)]
-pub(crate) struct Truth {
+pub(crate) struct SecretsState {
     /// A process that starts with one of these values exits.
     wrong: BTreeSet<BatchId>,
     /// The values that no restart can test: they were staged, or set while the service ran nothing.
@@ -32,11 +32,11 @@ impl World {
                 self.grant_all_hosts(service);
             }
         }
-        let batch = u128::from(self.people);
+        let batch = u128::from(self.client_requests);
         self.secrets.wrong.extend(wrong.then(|| batch.into()));
         let change = SecretsChange {
             also: services[1..].iter().map(|other| self.services[*other].clone()).collect(),
-            set: Some((batch.into(), [format!("KEY{}", self.people % 3)].into())),
+            set: Some((batch.into(), [format!("KEY{}", self.client_requests % 3)].into())),
             stage,
             ..Default::default()
         };
@@ -44,7 +44,7 @@ impl World {
     }
 
     pub(super) fn unset_secret(&mut self, service: ServiceNo, stage: bool) {
-        let unset = [format!("KEY{}", self.people % 3)].into();
+        let unset = [format!("KEY{}", self.client_requests % 3)].into();
         self.ask(service, Request::ChangeSecrets(SecretsChange { unset, stage, ..Default::default() }));
     }
 
@@ -99,14 +99,14 @@ impl World {
     /// A host that is in contact with the leader stores the versions that it is assigned, and reports them.
     pub(super) fn fetch_secrets(&mut self, host: HostNo) {
         let name = self.hosts[host].name.clone();
-        for number in (0..self.services.len()).filter(|_| self.is_meant(host)).collect::<Vec<_>>() {
+        for number in (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>() {
             let service = self.services[number].clone();
             let here = self.fleet.hosts[&name].services.get(&service);
             let Some((here, known)) = here.zip(self.fleet.services.get(&service)) else { continue };
             let versions = if known.secrets.is_granted(&name) { &known.secrets.versions[..] } else { &[] };
             let held =
                 Held { versions: versions.iter().map(|version| version.id).collect(), ..Held::default() };
-            if self.hosts[host].full != 0 || here.secrets == held {
+            if self.hosts[host].disk_full != 0 || here.secrets == held {
                 continue;
             }
             if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {
@@ -119,7 +119,7 @@ impl World {
             self.hosts[host].disks[number].secrets.extend(&held.versions);
             self.submit(
                 host,
-                From::Nobody,
+                Origin::Detached,
                 Act::Report { host: name.clone(), service, report: Report::Secrets(held) },
             );
         }
@@ -127,7 +127,7 @@ impl World {
 
     /// Whether a process that starts now has a wrong value. Like every fault, that ends when the fleet is to settle.
     pub(super) fn fails_on_secret(&mut self, service: ServiceNo, release: &Release) -> bool {
-        let Truth { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
+        let SecretsState { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
         let file =
             release.secrets.and_then(|version| files.get(&(service, version))).filter(|_| !self.settling);
         let wrong: Vec<&BatchId> = file.into_iter().flatten().filter(|batch| wrong.contains(batch)).collect();

@@ -1,4 +1,4 @@
-//! When the faults have ended: an operator does what the holds ask for, and everything comes to an end.
+//! After the faults end, an operator resolves the holds, and the fleet must settle.
 
 use model::{
     fleet::{
@@ -7,12 +7,12 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{Happening, Spot, World};
+use super::{SimEvent, Spot, World};
 use crate::{At, HostNo, ServiceNo, invariants::p24_jobs};
 
-/// Longest time until everything has settled, in milliseconds.
+/// The time limit for settling, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
-/// Between two rounds of the operator, in milliseconds.
+/// The time between two rounds of the operator, in milliseconds.
 pub(super) const ROUND: u64 = 30_000;
 
 impl World {
@@ -20,39 +20,39 @@ impl World {
         self.over
     }
 
-    /// The operator looks at what waits, and does what would end it.
-    pub(super) fn tidy(&mut self) {
+    /// Ends the run if the fleet has settled, and otherwise acts on its holds.
+    pub(super) fn operator_round(&mut self) {
         if self.is_settled() && p24_jobs::overdue(self).is_none() {
             self.over = true;
-            return self.watch(|invariants, world| invariants.settled(world));
+            return self.check_invariants(|invariants, world| invariants.settled(world));
         }
         if self.settles_until < self.at {
             let why = self.unsettled();
             return self.break_promise("liveness", why);
         }
-        self.remove_the_dead();
+        self.remove_dead_hosts();
         self.restore_grants();
         for service in 0..self.services.len() {
-            for request in self.what_helps(service) {
+            for request in self.remedies_for(service) {
                 self.ask(service, request);
             }
         }
         if self.scenario.database.is_some() {
-            self.tend_database();
+            self.resolve_database_holds();
         }
-        self.tend_gates();
+        self.resolve_gate_holds();
         // Some holds show only while a window is open, so the rounds must not keep step with its period.
         let drift = if self.gates.is_some() { 1100 } else { 0 };
-        self.later(ROUND + drift, Happening::Tidy);
+        self.schedule(ROUND + drift, SimEvent::OperatorRound);
     }
 
-    /// Who is no more is removed: the cloud says so of those that it knows, as often as it is asked, and the operator of the others.
-    fn remove_the_dead(&mut self) {
+    /// Removes dead hosts. The cloud keeps reporting those that it knows of, and the operator removes the others.
+    fn remove_dead_hosts(&mut self) {
         for host in 0..self.hosts.len() {
             self.remove_old(host);
             let known = self.fleet.hosts.get(&self.hosts[host].name);
             if self.hosts[host].terminated && known.is_some_and(|known| known.departed.is_none()) {
-                self.evidence(host);
+                self.commit_departure(host);
             }
         }
     }
@@ -67,7 +67,7 @@ impl World {
         })
     }
 
-    fn what_helps(&self, number: ServiceNo) -> Vec<Request> {
+    fn remedies_for(&self, number: ServiceNo) -> Vec<Request> {
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return Vec::new() };
         let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
         for rollout in [service.active(), service.next()].into_iter().flatten() {
@@ -90,7 +90,7 @@ impl World {
             let verdict = Verdict::Retry;
             requests.extend(target.map(|release| Request::ResolveMigration { release, verdict }));
         }
-        requests.extend(self.what_frees_budget(number, service));
+        requests.extend(self.budget_remedies(number, service));
         if let Some(last) = service.last_completed().filter(|last| last.migrates) {
             for verdict in [Verdict::Succeeded, Verdict::Retry] {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
@@ -100,21 +100,21 @@ impl World {
             if here.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
-            let ill = self
+            let is_faulty = self
                 .number(host)
                 .zip(here.current.as_ref())
-                .is_some_and(|(place, current)| self.traits(number, &current.id).ill_on(place).is_some());
-            let deserted = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
-            if here.excluded.is_some() && (deserted || service.active.is_none() && !ill) {
+                .is_some_and(|(index, current)| self.traits(number, &current.id).defect_on(index).is_some());
+            let lacks_hosts = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
+            if here.excluded.is_some() && (lacks_hosts || service.active.is_none() && !is_faulty) {
                 requests.push(Request::Include { host: host.clone() });
             }
-            // It could not go back, and keeps its slot until somebody says so.
+            // A host that could not roll back keeps its slot until an operator breaks it.
             if here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
                 requests.push(Request::BreakSlot { host: host.clone() });
             }
-            // Somebody else deregistered it, which is noticed and not fought over: maintenance brings it back.
-            let lost = self.number(host).is_some_and(|number_of| {
-                self.instances(self.front(number_of, number))
+            // The agent reports an external deregistration, but does not undo it. A drain and an admit do.
+            let lost = self.number(host).is_some_and(|host_index| {
+                self.instances(self.front(host_index, number))
                     .any(|spot| self.standing(spot) == TargetHealth::Absent && self.serves(spot))
             });
             let quiet = service.active.is_none() && here.change.is_none() && here.parked.is_none();
@@ -129,8 +129,8 @@ impl World {
         requests
     }
 
-    /// Hosts that are out by themselves may leave no room for others: the rollout is given up, or they are taken out of the sum.
-    fn what_frees_budget(&self, number: ServiceNo, service: &Service) -> Vec<Request> {
+    /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes them.
+    fn budget_remedies(&self, number: ServiceNo, service: &Service) -> Vec<Request> {
         let name = &self.services[number];
         let spent = self.leaders.last().is_some_and(|leader| {
             leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
@@ -151,10 +151,7 @@ impl World {
 
     pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
-            self.fleet
-                .services
-                .get(&self.services[service])
-                .is_none_or(|known| known.active.is_none() && known.stopped.is_none())
+            self.known(service).is_none_or(|known| known.active.is_none() && known.stopped.is_none())
         });
         services
             && self.is_database_settled()
@@ -174,16 +171,16 @@ impl World {
             return false;
         };
         let wanted = service.last_completed();
-        // A host that could not go back, and whose slot was broken, rests where nothing else can be tried: nothing has completed, what has
-        // failed here before, or what it went back to is ill here.
+        // A stuck host whose slot was broken counts as settled if it has nothing left to try: no release has
+        // completed, the completed one has failed here, or its old release is faulty here.
         let stuck = ledger.change.as_ref().is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
-        let ill =
-            ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).ill_on(host).is_some());
-        let hopeless =
+        let is_faulty =
+            ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).defect_on(host).is_some());
+        let has_no_target =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
-        let rests = ledger.change.is_none() && ledger.other().is_none()
-            || stuck && (ill || hopeless || self.awaits_newer_release(number));
-        if !agent.enrolled || !rests || !ledger.reports.is_empty() {
+        let is_idle = ledger.change.is_none() && ledger.other().is_none()
+            || stuck && (is_faulty || has_no_target || self.awaits_newer_release(number));
+        if !agent.enrolled || !is_idle || !ledger.reports.is_empty() {
             return false;
         }
         let failed = known.failed.as_ref().map(|(release, _)| release);
@@ -191,34 +188,34 @@ impl World {
         let barred = wanted.is_some_and(|wanted| {
             let failed = matches!(service.migration(wanted, &here.name), MigrationState::Failed { .. });
             let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
-            let said = holds
+            let has_hold = holds
                 .iter()
                 .any(|hold| hold.why.name() == "migration_failed" && hold.why.host() == Some(&here.name));
-            failed && said && !self.traits(number, &wanted.id).migrates_well(&service.policy)
+            failed && has_hold && !self.traits(number, &wanted.id).migration_succeeds(&service.policy)
         });
-        // Where nothing has completed, what an exclusion or a failed roll back left running stays.
-        let there = wanted.is_none()
+        // Without a completed release, a process left by an exclusion or a failed rollback keeps running.
+        let has_converged = wanted.is_none()
             || known.current.as_ref() == wanted
             || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
             || barred
             || self.awaits_newer_release(number)
             || service.mixed;
-        let well = known.current.as_ref().is_none_or(|current| {
-            let ill = self.traits(number, &current.id).ill_on(host).is_some();
-            ill || known.availability == Availability::In && self.is_in_service(host, number)
+        let is_healthy = known.current.as_ref().is_none_or(|current| {
+            let is_faulty = self.traits(number, &current.id).defect_on(host).is_some();
+            is_faulty || known.availability == Availability::In && self.is_in_service(host, number)
         });
         known.change.is_none()
             && known.overlap.retiring.is_none()
-            && (there && (well || stuck) || known.excluded.is_some())
+            && (has_converged && (is_healthy || stuck) || known.excluded.is_some())
     }
 
-    /// Whether requests come to a host and are answered.
+    /// Whether a host receives and answers requests.
     pub(crate) fn is_in_service(&self, host: HostNo, service: ServiceNo) -> bool {
         let mut sides = Spot::both(host, service).into_iter();
         sides.any(|side| self.instances(side).all(|spot| self.is_spot_in_service(spot)))
     }
 
-    /// The same of one instance.
+    /// Whether an instance receives and answers requests.
     pub(crate) fn is_spot_in_service(&self, spot: Spot) -> bool {
         let spec = self.scenario.service(spot.service);
         if spec.headful {
@@ -233,7 +230,7 @@ impl World {
             leader.holds.iter().map(|hold| hold.why.to_string()).collect::<Vec<_>>().join("; ")
         });
         let mut text =
-            format!("it has not settled; holds: {}", holds.unwrap_or_else(|| "nobody leads".into()));
+            format!("the fleet has not settled; holds: {}", holds.unwrap_or_else(|| "no leader".into()));
         if let Some(job) = p24_jobs::overdue(self) {
             text.push_str(&format!("; the job {job} has not run"));
         }
@@ -246,11 +243,8 @@ impl World {
             for service in (0..self.services.len()).filter(|service| !self.host_is_settled(host, *service)) {
                 let here = &self.hosts[host];
                 let ledger = here.agent.as_ref().map(|agent| agent.machines[service].host.ledger());
-                let known = self
-                    .fleet
-                    .hosts
-                    .get(&here.name)
-                    .and_then(|record| record.services.get(&self.services[service]));
+                let record = self.fleet.hosts.get(&here.name);
+                let known = record.and_then(|record| record.services.get(&self.services[service]));
                 text.push_str(&format!("\nh{host} {service}: ledger {ledger:?}\n  known {known:?}"));
                 if let Some(agent) = &here.agent {
                     let now = here.clock.read(self.at);

@@ -13,7 +13,7 @@ use crate::{HostNo, ServiceNo};
 /// Keepers and targets of a service on a host: up to three instances on side A, and one on side B.
 pub(crate) const SPOTS: usize = 4;
 
-/// Where a process can run.
+/// Identifies a place where a process can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Spot {
     pub(crate) host: HostNo,
@@ -81,13 +81,13 @@ impl World {
     }
 
     /// The spot that a fault hits: any instance, or either side while both are in use.
-    pub(super) fn hit(&mut self, host: HostNo, service: ServiceNo) -> Spot {
+    pub(super) fn pick_instance(&mut self, host: HostNo, service: ServiceNo) -> Spot {
         let front = self.front(host, service);
         let instances: Vec<_> = self.instances(front).collect();
         if instances.len() > 1 {
-            return *self.chance.pick(&instances);
+            return *self.rng.pick(&instances);
         }
-        if self.ledger(front).other().is_some() && self.chance.one_in(2) { front.other() } else { front }
+        if self.ledger(front).other().is_some() && self.rng.one_in(2) { front.other() } else { front }
     }
 
     /// All spots of a host.
@@ -104,7 +104,7 @@ impl World {
             .filter_map(|spot| Some((spot, &self.keeper(spot).process()?.release)))
     }
 
-    /// What the agent learns when it asks the keepers of both sides.
+    /// The merged observation of the keepers of both sides.
     pub(super) fn observed(&self, spot: Spot) -> Observation {
         let [first, second] = Spot::both(spot.host, spot.service).map(|side| {
             let all: Vec<_> = self.instances(side).map(|one| self.keeper(one).observed()).collect();

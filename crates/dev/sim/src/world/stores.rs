@@ -1,4 +1,4 @@
-//! The stores: what is staged on each host.
+//! The staged releases of each host.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,10 @@ use model::{
 };
 
 use super::World;
-use crate::{Chance, HostNo, ServiceNo};
+use crate::{Rng, HostNo, ServiceNo};
 
-/// So long the same stands in the way of starts on a host, in milliseconds.
-const SPELL: u64 = 20_000;
+/// How long a host's prestart checks keep the same result.
+const PRESTART_PERIOD_MS: u64 = 20_000;
 
 impl World {
     pub(super) fn stage(
@@ -21,17 +21,17 @@ impl World {
         release: &Release,
     ) -> Result<(), ObservedFault> {
         let here = &mut self.hosts[host];
-        if here.store_empty > 0 || here.full > 0 {
+        if here.store_empty > 0 || here.disk_full > 0 {
             let text = format!("stage {}: not found", release.id);
             return Err(ObservedFault { kind: FaultKind::Transient, text });
         }
-        here.disks[service].spoilt.remove(&release.id);
+        here.disks[service].corrupted.remove(&release.id);
         here.disks[service].staged.insert(release.id.clone());
-        here.had[service].insert(release.id.clone());
+        here.ever_staged[service].insert(release.id.clone());
         Ok(())
     }
 
-    /// Whether it is what was staged. What is not is no longer listed.
+    /// Verifies a staged release, and unstages it if it is corrupted.
     pub(super) fn is_staged(
         &mut self,
         host: HostNo,
@@ -39,7 +39,7 @@ impl World {
         release: &ReleaseId,
     ) -> Result<(), ObservedFault> {
         let disk = &mut self.hosts[host].disks[service];
-        if disk.spoilt.remove(release) {
+        if disk.corrupted.remove(release) {
             disk.staged.remove(release);
             let text = format!("verify {release}: its content is another one");
             return Err(ObservedFault { kind: FaultKind::Permanent, text });
@@ -50,20 +50,20 @@ impl World {
         Err(ObservedFault { kind: FaultKind::Permanent, text: format!("verify {release}: it is not staged") })
     }
 
-    /// What stands in the way of a start: now and then something does, for all releases or for one, until the faults have ended.
-    pub(super) fn outlook(&self, host: HostNo, releases: &[Release]) -> PrestartResult {
-        let spell = ((self.at / SPELL) << 16) + host as u64;
-        let mut drawn = Chance::new(self.scenario.seed ^ spell, 5);
-        if self.settling || !drawn.one_in(8) {
+    /// The result of a prestart check. Until the faults end, it sometimes fails for one release or for all.
+    pub(super) fn prestart_check(&self, host: HostNo, releases: &[Release]) -> PrestartResult {
+        let period = ((self.at / PRESTART_PERIOD_MS) << 16) + host as u64;
+        let mut rng = Rng::new(self.scenario.seed ^ period, 5);
+        if self.settling || !rng.one_in(8) {
             return PrestartResult::default();
         }
-        if drawn.one_in(2) {
+        if rng.one_in(2) {
             return PrestartResult {
                 host: Some("an environment file is gone".to_owned()),
                 ..PrestartResult::default()
             };
         }
-        let one = releases.get(drawn.index(releases.len().max(1)));
+        let one = releases.get(rng.index(releases.len().max(1)));
         let releases = one.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
         PrestartResult { host: None, beside: None, releases: releases.into_iter().collect() }
     }

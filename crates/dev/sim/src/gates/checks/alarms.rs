@@ -10,7 +10,7 @@ use model::{
 use super::{Applied, Gates, Moment, Verdict, is_down, require};
 use crate::{At, gates::sources::VALID_FOR, scenario::ms};
 
-/// The true time in which the fastest clock counts so many milliseconds.
+/// The true time in which the fastest clock advances by `ms`.
 fn at_least(ms: u64) -> u64 {
     ms * 9 / 10
 }
@@ -26,13 +26,11 @@ fn compares_hosts(alarm: &Alarm) -> bool {
 
 /// An alarm cannot halt a rollout that has halted or is running a migration, but it can still undo it.
 fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
-    let has_way_back = !rollout.downtime.irreversible
-        && rollout.before.as_ref().is_some_and(|before| {
-            service.allows(before)
-                && service
-                    .migrations
-                    .get(&before.id)
-                    .is_none_or(|known| known.fleet == MigrationState::Succeeded)
+    let has_migrated = |release: &model::Release| {
+        service.migrations.get(&release.id).is_none_or(|known| known.fleet == MigrationState::Succeeded)
+    };
+    let has_way_back = !rollout.downtime.irreversible && rollout.before.as_ref().is_some_and(|before| {
+        service.allows(before) && has_migrated(before)
         });
     rollout.phase == RolloutPhase::Rolling
         || (!rollout.is_halted() && service.migration_lock.is_none())
@@ -64,19 +62,16 @@ impl Gates {
             || self.record.goes_back(successor)
             || is_down(fleet, old)
             || is_down(applied.after, successor);
-        let guards: Vec<_> = record
-            .guards
-            .difference(&record.overridden)
-            .filter(|_| has_canary && !is_exempt)
-            .cloned()
-            .collect();
+        let remaining = record.guards.difference(&record.overridden);
+        let guards: Vec<_> = remaining.filter(|_| has_canary && !is_exempt).cloned().collect();
         let predecessors = [&record.predecessors[..], &[old.id]].concat();
         let record = self.record.entry(name, new);
         record.guards.extend(guards);
         record.predecessors.extend(predecessors);
     }
 
-    /// The times of the first and last of the leader's latest readings, if they are `wanted` and leave no gap above `max_gap`.
+    /// The times of the first and last of the leader's latest readings, if they are `wanted` and leave no gap above
+    /// `max_gap`.
     fn span(
         &self,
         rollout: &Rollout,
@@ -87,10 +82,8 @@ impl Gates {
     ) -> Option<(At, At)> {
         let mut span = None;
         let mut newest = 0;
-        for call in self
-            .sources
-            .readings(rollout, alarm)
-            .filter(|it| it.reign == moment.reign && it.answered <= moment.at)
+        let readings = self.sources.readings(rollout, alarm);
+        for call in readings.filter(|it| it.term == moment.term && it.answered <= moment.at)
         {
             // A slow answer can arrive after a newer one.
             if newest <= call.asked {
@@ -103,8 +96,8 @@ impl Gates {
         span.filter(|(_, last)| moment.at <= last + max_gap)
     }
 
-    /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison that lacks a group of hosts
-    /// must have been read before the rollout goes beyond its canary.
+    /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison that lacks a group
+    /// of hosts must have been read before the rollout goes beyond its canary.
     pub(super) fn lets_pass(
         &self,
         fleet: &Fleet,
@@ -115,11 +108,9 @@ impl Gates {
     ) -> bool {
         let has = |state| {
             fleet.declaring(&rollout.service).any(|(host, here)| {
-                let is_old = here
-                    .current
-                    .iter()
-                    .chain(here.change.iter().flat_map(|change| &change.to))
-                    .all(|release| self.record.is_approved(&rollout.service, release));
+                let targets = here.change.iter().flat_map(|change| &change.to);
+                let mut releases = here.current.iter().chain(targets);
+                let is_old = releases.all(|release| self.record.is_approved(&rollout.service, release));
                 rollout.parts.get(host).is_some_and(|it| it.state == state)
                     && (state == PartState::Changed || !here.is_out() && is_old)
             })
@@ -141,11 +132,8 @@ impl Gates {
     ) -> Verdict {
         let id = rollout.id;
         let service = &applied.after.services[&rollout.service];
-        let alarm = service
-            .policy
-            .alarms
-            .iter()
-            .find(|it| it.name == name && !self.record.of(rollout).overridden.contains(name));
+        let mut alarms = service.policy.alarms.iter();
+        let alarm = alarms.find(|it| it.name == name && !self.record.of(rollout).overridden.contains(name));
         let alarm =
             alarm.ok_or_else(|| ("P20", format!("alarm {name} stops {id}, to which it does not apply")))?;
         let has_lasted = self
@@ -160,17 +148,17 @@ impl Gates {
         });
         require(was_quiet, "P20", || format!("the old alarm {name} stops {id}"))?;
         if rollout.paused.is_some() {
-            self.met_rare("alarm during a pause");
+            self.hit_rare("alarm during a pause");
         }
         if rollout.waves == 0 {
-            self.met_rare("inherited alarm");
+            self.hit_rare("inherited alarm");
         }
         // A newer push can supersede it in the same entry.
         let is_halted = matches!(
             service.rollouts[&id].phase,
             RolloutPhase::Halted { .. } | RolloutPhase::Ended { outcome: Outcome::Superseded { .. } }
         );
-        self.met(if is_halted { "alarm halts" } else { "alarm rolls back" });
+        self.hit(if is_halted { "alarm halts" } else { "alarm rolls back" });
         require(is_halted || alarm.then == AlarmAction::Rollback, "P20", || {
             format!("alarm {name} does not halt {id}")
         })
@@ -184,11 +172,8 @@ impl Gates {
                 continue;
             }
             let service = &fleet.services[&rollout.service];
-            let alarms = service
-                .policy
-                .alarms
-                .iter()
-                .filter(|alarm| record.guards.contains(&alarm.name) && can_act(service, rollout, alarm));
+            let applies = |alarm: &&Alarm| record.guards.contains(&alarm.name) && can_act(service, rollout, alarm);
+            let alarms = service.policy.alarms.iter().filter(applies);
             for alarm in alarms.filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name)) {
                 let has_lasted = self
                     .span(rollout, alarm, &AlarmReading::Firing, at_least(VALID_FOR), moment)

@@ -1,4 +1,5 @@
-//! A gate holds only while it is closed, and its remedies open it. It never holds rollbacks, maintenance, new hosts or stopped hosts.
+//! A gate holds only while it is closed, and its remedies open it. It never holds rollbacks, maintenance, new hosts or
+//! stopped hosts.
 //!
 //! Most checks change a copy of the fleet, and plan again.
 
@@ -14,7 +15,7 @@ use model::{
 use super::{Gates, Planning, Record, Verdict, closed_contract_gate, require, together};
 use crate::{
     coverage::Exception,
-    gates::{people::carry_out, sources::window_at, wait_word},
+    gates::{operators::carry_out, sources::window_at, wait_label},
 };
 
 impl Planning<'_> {
@@ -27,14 +28,14 @@ impl Gates {
     pub(super) fn check_holds(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
         for (hold, ends_in) in &plan.holds {
             let Why::Gate { wait } = &hold.why else { continue };
-            self.met(wait_word(wait));
+            self.hit(wait_label(wait));
             let service = &fleet.services[&hold.service];
             let rollout = hold.rollout.map(|id| &*service.rollouts[&id]);
-            let is_true = match (rollout, wait) {
-                (Some(rollout), _) => self.is_true(service, rollout, wait, *ends_in, planning),
+            let is_accurate = match (rollout, wait) {
+                (Some(rollout), _) => self.is_accurate(service, rollout, wait, *ends_in, planning),
                 (None, GateWait::Frozen { .. }) => self.record.is_frozen,
                 (None, _) => {
-                    self.met_rare("contract waits for a window");
+                    self.hit_rare("contract waits for a window");
                     closed_contract_gate(fleet, &hold.service, planning.moment).is_some()
                 }
             };
@@ -42,9 +43,9 @@ impl Gates {
                 .and_then(|rollout| rollout.target.as_ref())
                 .is_some_and(|target| self.record.was_left(&hold.service, target))
             {
-                self.met_rare("rolled-back release at a gate");
+                self.hit_rare("rolled-back release at a gate");
             }
-            require(is_true, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
+            require(is_accurate, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
             if self.record.tried.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
                 check_remedies(fleet, planning, hold, wait)?;
             }
@@ -61,7 +62,7 @@ impl Gates {
         if plan.acts.is_empty() { check_exempt_work(self, fleet, planning, plan) } else { Ok(()) }
     }
 
-    fn is_true(
+    fn is_accurate(
         &self,
         service: &Service,
         rollout: &Rollout,
@@ -124,7 +125,7 @@ impl Gates {
             steps(plan, name).any(|it| matches!(it, Step::Converge { host } if fleet.hosts[host].services[name].current.is_none()))
         };
         if starts_host(plan) {
-            self.met("new host at a gate");
+            self.hit("new host at a gate");
         }
         let is_idle = plan.acts.is_empty() && plan.holds.iter().all(|(it, _)| it.why != Why::LeaderLearning);
         if !is_idle || fleet.declaring(name).all(|(_, here)| here.current.is_some() || here.change.is_some())
@@ -204,7 +205,8 @@ fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, 
         for step in steps(&plan, name) {
             let is_exempt = match step {
                 Step::Park { .. } => true,
-                // Without gates, another service's rollout can block the host's system, which the host then does not wait for.
+                // Without gates, another service's rollout can block the host's system, which the host then does not
+                // wait for.
                 Step::Converge { host } => {
                     let why = Why::System { wait: SystemWait::SystemFirst(host.clone()) };
                     let is_waiting =

@@ -83,15 +83,11 @@ impl Gates {
         else {
             return;
         };
-        for name in also
-            .iter()
-            .chain([service])
-            .filter(|name| applied.after.services[*name].changed == applied.after.revision)
+        let services = &applied.after.services;
+        let names = also.iter().chain([service]);
+        for name in names.filter(|name| services[*name].changed == applied.after.revision)
         {
-            if applied.after.services[name]
-                .rollouts
-                .get(id)
-                .is_some_and(|rollout| rollout.outcome().is_none())
+            if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none())
             {
                 let lineage = self.record.lineages.entry(name.clone()).or_default();
                 lineage.left.insert(from.clone());
@@ -127,9 +123,9 @@ impl Gates {
                     lineage.left.extend(current.cloned());
                     lineage.rejected.extend(current.cloned());
                     if name.is_system() {
-                        self.met_rare("system rollback");
+                        self.hit_rare("system rollback");
                     } else if !rollout.joint.is_empty() {
-                        self.met_rare("joint rollback");
+                        self.hit_rare("joint rollback");
                     }
                 }
                 (EventKind::RolloutBegan { .. }, RolloutKind::RollbackOf { rollout: push, .. }) => {

@@ -1,4 +1,5 @@
-//! P19 and P20. The checks keep their own record of approvals, overrides, rollbacks and the freeze, and never read the fleet's.
+//! P19 and P20. The checks keep their own record of approvals, overrides, rollbacks and the freeze, and never read the
+//! fleet's.
 
 mod alarms;
 mod holds;
@@ -103,13 +104,8 @@ fn require(holds: bool, promise: &'static str, text: impl FnOnce() -> String) ->
 
 /// The events of the latest entry, in order.
 fn new_events(fleet: &Fleet) -> Vec<&Event> {
-    let mut events: Vec<&Event> = fleet
-        .events
-        .iter()
-        .rev()
-        .take_while(|it| it.revision == fleet.revision)
-        .map(|it| -> &Event { it })
-        .collect();
+    let latest = fleet.events.iter().rev().take_while(|event| event.revision == fleet.revision);
+    let mut events: Vec<&Event> = latest.map(|event| -> &Event { event }).collect();
     events.reverse();
     events
 }
@@ -137,7 +133,8 @@ fn is_closed(gate: &Gate, moment: Moment) -> bool {
         .is_some_and(|window| !matches!(window_at(window, moment.at), WindowReading::Open { .. }))
 }
 
-/// A start gate on the service's database whose window holds a timed contract. Policies newer than the plan do not count.
+/// A start gate on the service's database whose window holds a timed contract. Policies newer than the plan do not
+/// count.
 fn closed_contract_gate<'a>(fleet: &'a Fleet, name: &ServiceName, moment: Moment) -> Option<&'a Gate> {
     let service = &fleet.services[name];
     service.contract.as_ref().filter(|contract| !contract.requested)?;

@@ -24,7 +24,8 @@ impl Gates {
             let Some(rollout) = fleet.services[name].rollouts.get(&id) else { continue };
             match &event.kind {
                 EventKind::RolloutMoved { phase: RolloutPhase::Staging } => {
-                    (record.has_started, record.awaits_wave) = (false, false);
+                    record.has_started = false;
+                    record.awaits_wave = false;
                 }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
@@ -220,11 +221,11 @@ impl Gates {
         let goes_back = self.record.goes_back(rollout);
         let is_down = is_down(fleet, rollout) && point != Some(GatePoint::Done);
         match point {
-            _ if goes_back => self.met("gated rollback"),
-            _ if is_down => self.met("gated downtime"),
-            Some(GatePoint::Start) => self.met("passed start"),
-            Some(GatePoint::Wave) => self.met("passed wave"),
-            Some(GatePoint::Done) => self.met("passed done"),
+            _ if goes_back => self.hit("gated rollback"),
+            _ if is_down => self.hit("gated downtime"),
+            Some(GatePoint::Start) => self.hit("passed start"),
+            Some(GatePoint::Wave) => self.hit("passed wave"),
+            Some(GatePoint::Done) => self.hit("passed done"),
             None => (),
         }
         if goes_back || is_down && point != Some(GatePoint::Start) {
@@ -295,7 +296,8 @@ fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
         || releases.any(|it| !record.is_approved(&rollout.service, it))
 }
 
-/// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never completed.
+/// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never
+/// completed.
 fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[HostId]) -> bool {
     let service = &fleet.services[&rollout.service];
     let mut earlier = 0;

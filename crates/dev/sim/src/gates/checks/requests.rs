@@ -1,4 +1,4 @@
-//! Records what people were granted, and checks rights and manual quarantines.
+//! Records accepted requests, and checks rights and manual quarantines.
 
 use model::{
     ReleaseId, RolloutId, ServiceName,
@@ -17,7 +17,7 @@ impl Gates {
     pub(super) fn check_request(&mut self, applied: &Applied<'_>) -> Verdict {
         let Applied { command, act, reply, .. } = applied;
         if matches!(reply, Reply::Refused(refusal) if refusal.is_denial()) {
-            self.met("not allowed");
+            self.hit("not allowed");
         }
         if !matches!(
             act,
@@ -35,7 +35,7 @@ impl Gates {
         let after = &applied.after.services[name];
         if before.policy != after.policy {
             if let Some(id) = before.active {
-                self.met("gates change in a rollout");
+                self.hit("gates change in a rollout");
                 let kept = || after.policy.alarms.iter().filter(|alarm| before.policy.alarms.contains(alarm));
                 self.record.entry(name, id).guards.retain(|guard| kept().any(|alarm| alarm.name == *guard));
             }
@@ -51,7 +51,7 @@ impl Gates {
         match request {
             Request::Approve { rollout, .. } => self.note_approvals(applied, name, *rollout, by),
             Request::OpenGate { rollout, gate } => {
-                self.met("overridden");
+                self.hit("overridden");
                 self.record.entry(name, *rollout).overridden.insert(gate.clone());
             }
             Request::Revert(revert) => self.check_revert(applied, name, revert, by)?,
@@ -80,7 +80,7 @@ impl Gates {
                 let gates =
                     self.record.rollouts.values_mut().flat_map(|record| record.approvers.values_mut());
                 if gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() > 0 {
-                    self.met("approver banned");
+                    self.hit("approver banned");
                 }
             }
             Act::LiftBan { ban: Ban::Person(person), .. } => {
@@ -95,7 +95,7 @@ impl Gates {
         let rollouts = &applied.after.services[name].rollouts;
         match applied.reply {
             Reply::Accepted(id) if rollouts[id].kind == RolloutKind::Rollback => {
-                self.met("rollback as a push");
+                self.hit("rollback as a push");
             }
             Reply::Joined(id) if rollouts[id].outcome().is_none() => {
                 for service in rollouts[id].joint.iter().chain([name]) {
@@ -117,7 +117,7 @@ impl Gates {
         revert: &Revert,
         by: &Operator,
     ) -> Verdict {
-        self.met(match revert {
+        self.hit(match revert {
             Revert { quarantine: true, .. } => "rollback with quarantine",
             Revert { from: Some(_), .. } => "rollback from",
             Revert { to: Some(_), .. } => "rollback to",
@@ -130,7 +130,7 @@ impl Gates {
             let before = &applied.before.services[name];
             let after = &applied.after.services[name];
             if before.rollouts.values().next_back().is_some_and(|last| !last.has_canary()) {
-                self.met("repeated rollback");
+                self.hit("repeated rollback");
             }
             let rollout = match applied.reply {
                 Reply::Accepted(id) | Reply::Joined(id) => after.rollouts.get(id),
@@ -140,10 +140,8 @@ impl Gates {
                 self.note_push(applied, name, by);
             }
             let current = before.last_completed().map(|release| &release.id);
-            let deployed = before
-                .active()
-                .filter(|active| !active.has_changed_no_host())
-                .and_then(|active| active.target.as_ref());
+            let started = before.active().filter(|active| !active.has_changed_no_host());
+            let deployed = started.and_then(|active| active.target.as_ref());
             let bad = revert.from.as_ref().or(deployed.map(|release| &release.id)).or(current);
             match (bad.filter(|_| revert.quarantine), rollout) {
                 (Some(bad), Some(rollout)) if Some(bad) == current => {
@@ -177,13 +175,9 @@ impl Gates {
             if let EventKind::Asked { what, .. } = &event.kind
                 && let Some(gate) = what.strip_prefix("approve gate ")
             {
-                self.met("approved");
-                self.record
-                    .entry(name, id)
-                    .approvers
-                    .entry(gate.into())
-                    .or_default()
-                    .insert(person(by), is_independent);
+                self.hit("approved");
+                let approvers = self.record.entry(name, id).approvers.entry(gate.into()).or_default();
+                approvers.insert(person(by), is_independent);
             }
         }
     }
@@ -192,7 +186,7 @@ impl Gates {
     pub(super) fn check_quarantines(&mut self, applied: &Applied<'_>) -> Verdict {
         for event in new_events(applied.after) {
             if matches!(&event.kind, EventKind::Quarantined { reason, .. } if is_manual(reason)) {
-                self.met("quarantined by a person");
+                self.hit("quarantined by a person");
             }
             if let (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, Some(name), Some(id)) =
                 (&event.kind, &event.service, event.rollout)

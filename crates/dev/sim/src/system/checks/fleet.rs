@@ -71,7 +71,7 @@ impl World {
                 (EventKind::Resumed { .. }, _) => self.history.losses.clear(),
                 (EventKind::RolloutBegan { .. }, Some(id)) => drop(self.history.began.insert(id, self.at)),
                 (EventKind::RolloutEnded { outcome }, Some(id)) => {
-                    self.met(outcome.word());
+                    self.hit(outcome.word());
                     if *outcome == Outcome::Completed {
                         self.check_completed(id);
                     }
@@ -114,7 +114,7 @@ impl World {
     }
 
     fn check_level(&mut self) {
-        self.met("higher level");
+        self.hit("higher level");
         let is_idle = self.fleet.services[&self.system].active.is_none()
             && self.fleet.present().all(|(host, _)| self.nodes[host_number(host)].ledger.change.is_none());
         self.require(is_idle, "P16", || "the fleet level rises while a host may have to go back".into());
@@ -125,7 +125,8 @@ impl World {
         self.require(is_allowed, "P16", || "the fleet level rises above that of a previous system".into());
     }
 
-    /// P12: every host that took part runs and boots the system, or has rebooted. A rollback leaves the failed system nowhere.
+    /// P12: every host that took part runs and boots the system, or has rebooted. A rollback leaves the failed system
+    /// nowhere.
     fn check_completed(&mut self, id: RolloutId) {
         let rollouts = &self.fleet.services[&self.system].rollouts;
         let rollout = &rollouts[&id];
@@ -152,7 +153,7 @@ impl World {
         });
         let violation = wrong.map(|(host, _)| ("P12", format!("{id} has completed without {host}")));
         if rollout.reboot.is_some() {
-            self.met("rolling reboot");
+            self.hit("rolling reboot");
         }
         self.forbid(violation);
     }
@@ -179,7 +180,7 @@ impl World {
     pub(in crate::system) fn check_holds(&mut self) {
         let holds = &self.cluster.holds;
         for hold in holds.iter().filter(|hold| matches!(hold.why, Why::System { .. })) {
-            self.coverage.met(crate::coverage::Group::System, hold.why.name());
+            self.coverage.hit(crate::coverage::Group::System, hold.why.name());
         }
         let unexplained = self.fleet.services.iter().find(|(name, service)| {
             self.cluster.is_idle
@@ -191,7 +192,8 @@ impl World {
         );
     }
 
-    /// At rest, each host has the system that the fleet says, and that is the completed one unless a hold or an operator says otherwise.
+    /// At rest, each host has the system that the fleet says, and that is the completed one unless a hold or an
+    /// operator says otherwise.
     pub(in crate::system) fn check_converged(&mut self) {
         let system = &self.fleet.services[&self.system];
         let wrong = self.fleet.declaring(&self.system).find(|(name, here)| {

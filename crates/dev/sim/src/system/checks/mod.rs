@@ -13,7 +13,7 @@ use model::{
 use super::scenario::{FLAWS, SystemNo};
 use crate::{
     At,
-    coverage::{Group, Names, words},
+    coverage::{Group, Names, labels},
 };
 
 /// The history of the fleet, for the checks.
@@ -32,7 +32,7 @@ pub(super) struct History {
 pub(super) struct TrialHistory {
     /// The system on which a witness last reached the host.
     pub(super) witnessed: Option<SystemNo>,
-    /// A fault of the surroundings looked like one of the release.
+    /// An infrastructure failure looked like a failure of the release.
     pub(super) is_ambiguous: bool,
     /// Another switch held the lock on the way back.
     pub(super) undo_was_blocked: bool,
@@ -42,8 +42,8 @@ pub(super) struct TrialHistory {
     reboots_back: u32,
 }
 
-words! {
-    pub(super) fn cut_word(Stage), CUTS:
+labels! {
+    pub(super) fn cut_label(Stage), CUTS:
     Stage::Created => "power cut: created",
     Stage::Preparing => "power cut: preparing",
     Stage::Activating => "power cut: activating",
@@ -59,8 +59,8 @@ words! {
     Stage::Ended(_) => "power cut: ended",
 }
 
-words! {
-    fn outcome_word(Outcome), OUTCOMES:
+labels! {
+    fn outcome_label(Outcome), OUTCOMES:
     Outcome::Kept => "trial kept",
     Outcome::Untouched => "trial untouched",
     Outcome::Back => "trial back",

@@ -11,13 +11,13 @@ use model::{
     },
 };
 
-use super::{TrialHistory, outcome_word};
+use super::{TrialHistory, outcome_label};
 use crate::{
     At, HostNo, ServiceNo,
     system::{
         World,
         node::Power,
-        scenario::{Flaw, SOAK, flaw_word, number},
+        scenario::{Flaw, SOAK, flaw_label, number},
     },
 };
 
@@ -35,7 +35,7 @@ impl World {
     }
 
     pub(in crate::system) fn check_new_trial(&mut self, host: HostNo, trial: &Trial) {
-        self.new_flaw(trial).iter().for_each(|flaw| self.met(flaw_word(flaw)));
+        self.new_flaw(trial).iter().for_each(|flaw| self.hit(flaw_label(flaw)));
         let node = &mut self.nodes[host];
         node.history =
             TrialHistory { began: self.at, before: (node.running, node.default), ..TrialHistory::default() };
@@ -89,14 +89,15 @@ impl World {
 
     pub(in crate::system) fn check_record(&mut self, host: HostNo, trial: &Trial) {
         let Some(outcome) = trial.outcome() else { return };
-        self.met(outcome_word(&outcome));
+        self.hit(outcome_label(&outcome));
         self.history.has_flawed_host |= self.flaw(host).is_some();
         let node = &mut self.nodes[host];
         let state = (node.running, node.default);
         match (outcome, &trial.plan.old) {
             _ if trial.plan.method == Method::Reboot => (),
             (Outcome::Kept, _) => {
-                (node.has_drifted, node.previous) = (false, Some(node.history.before.0));
+                node.has_drifted = false;
+                node.previous = Some(node.history.before.0);
                 let new = number(&trial.plan.new);
                 self.require(state == (new, new), "P12", || {
                     format!("h{host} has kept {new}, and has {state:?}")

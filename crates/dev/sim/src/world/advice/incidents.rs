@@ -1,4 +1,4 @@
-//! Builds and pushes releases, and lets the incidents of `--advice` happen.
+//! Builds and pushes releases, and injects the incidents of `--advice`.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use model::{
 use crate::{
     ServiceNo,
     invariants::p21_safe_advice,
-    scenario::{Build, Flaw, Incident, Length, Migration, Traits},
+    scenario::{Build, Flaw, Incident, Millis, Migration, ReleaseSpec},
     world::{Spot, World},
 };
 
@@ -59,7 +59,7 @@ impl World {
         if let Err(Refusal::BelowFloor { restore, generation, .. }) =
             self.request(service, Request::Revert(Revert { to, ..Revert::default() }))
         {
-            self.met("hint: restore");
+            self.hit("hint: restore");
             let restore =
                 restore.map_or(Restore { generation, partners, ..Restore::default() }, |listed| *listed);
             self.on_call.steps = restore.advice(&self.services[service]).remedies().cloned().collect();
@@ -67,7 +67,7 @@ impl World {
     }
 
     pub(super) fn push_fix(&mut self, services: Vec<ServiceNo>, generation: u32) -> Result<(), Refusal> {
-        let mut build = Build::draw(&mut self.chance, &self.scenario);
+        let mut build = Build::draw(&mut self.rng, &self.scenario);
         build.flaw.take_if(|_| self.settling);
         let data = &self.storage.data;
         build.migrates |= !data.half_done.is_empty() || !data.migrated.values().any(|of| *of == generation);
@@ -95,7 +95,7 @@ impl World {
                 Err(Refusal::NotTolerated { service, .. })
                     if !downtime || !services.contains(&self.service_no(&service)) =>
                 {
-                    self.met("hint: downtime");
+                    self.hit("hint: downtime");
                     downtime = true;
                     services.extend(Some(self.service_no(&service)).filter(|old| !services.contains(old)));
                 }
@@ -104,11 +104,11 @@ impl World {
                     generation,
                     ..
                 }))) => {
-                    self.met("hint: contract due");
+                    self.hit("hint: contract due");
                     return self.push_fix(vec![self.service_no(&service)], generation);
                 }
                 Err(Refusal::Rejected(Rejection::ContractSkipped { generation })) => {
-                    self.met("hint: contract due");
+                    self.hit("hint: contract due");
                     return self.push_fix(services, generation);
                 }
                 Err(Refusal::BelowFloor { floor, .. }) => return self.push_fix(services, floor),
@@ -117,7 +117,7 @@ impl World {
                     if !release.migrates && !self.on_call.is_ci =>
                 {
                     let build =
-                        Build { migrates: true, flaw: None, ..Build::draw(&mut self.chance, &self.scenario) };
+                        Build { migrates: true, flaw: None, ..Build::draw(&mut self.rng, &self.scenario) };
                     let fix = self.build(release.generation(), build);
                     return self.push_with_hints(services, &fix, downtime);
                 }
@@ -136,35 +136,35 @@ impl World {
             ..Schema::default()
         };
         let code = i32::from(build.flaw == Some(Flaw::Migration));
-        for (place, service) in self.scenario.services.iter_mut().enumerate() {
-            service.releases.push(Traits {
+        for (index, service) in self.scenario.services.iter_mut().enumerate() {
+            service.releases.push(ReleaseSpec {
                 id: &RELEASES[number],
-                migration: build.migrates.then_some(Migration { takes: Length(500), code, only: None }),
-                healthy_after: Length(100),
-                ill: match build.flaw {
-                    Some(Flaw::Code(ill, of, host)) if of == place => Some((ill, host)),
+                migration: build.migrates.then_some(Migration { takes: Millis(500), code, only: None }),
+                healthy_after: Millis(100),
+                defect: match build.flaw {
+                    Some(Flaw::Code(defect, of, host)) if of == index => Some((defect, host)),
                     _ => None,
                 },
-                deaf: false,
+                ignores_sigterm: false,
                 schema: Some(schema),
                 definition: None,
             });
         }
-        self.told(|| format!("v{number} is built: generation {generation}, {build:?}"));
+        self.trace(|| format!("v{number} is built: generation {generation}, {build:?}"));
         self.scenario.service(0).releases[number].release()
     }
 
     pub(in crate::world) fn program_starts(&mut self, spot: Spot, release: &ReleaseId, task: Task) {
         if self.scenario.has_advice {
             let release = self.traits(spot.service, release).release();
-            self.watch(|_, world| p21_safe_advice::program_starts(world, &release, task));
+            self.check_invariants(|_, world| p21_safe_advice::program_starts(world, &release, task));
             self.storage.start(&release, task);
         }
     }
 
     /// Draws whether a migration fails for a reason outside its release. The first one is spared.
     pub(in crate::world) fn is_database_away(&mut self, release: &ReleaseId) -> bool {
-        let fails = self.storage.data.generation() > 0 && !self.settling && self.chance.one_in(8);
+        let fails = self.storage.data.generation() > 0 && !self.settling && self.rng.one_in(8);
         if fails {
             self.killed.extend(self.scenario.sharing(0).map(|service| (service, release.clone())));
         }

@@ -16,7 +16,7 @@ use model::{
 };
 
 pub(crate) use self::storage::{Data, Storage};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::{
     At, Coverage, HostNo, ServiceNo,
     coverage::{EXCEPTIONS, Group, Names},
@@ -54,8 +54,8 @@ impl World {
     /// One round: the operator reads `status`, and follows one advice.
     pub(super) fn follow_advice(&mut self) {
         // Slow progress must not use up the commands, so the operator becomes more patient with each.
-        let pause = self.chance.between(500, 4000) + 500 * u64::from(self.on_call.commands);
-        self.later(pause, Happening::Tidy);
+        let pause = self.rng.between(500, 4000) + 500 * u64::from(self.on_call.commands);
+        self.schedule(pause, SimEvent::OperatorRound);
         if self.settling && p22_no_dead_end::is_overdue(self) {
             return self.break_promise(
                 "P22",
@@ -66,7 +66,7 @@ impl World {
         let plan = planner::plan(&self.fleet, &leader.sightings, self.hosts[leader.host].clock.read(self.at));
         let holds: Vec<Hold> = plan.holds.into_iter().map(|(hold, _)| hold).collect();
         if self.settling {
-            self.welcome_hosts(&holds);
+            self.readmit_hosts(&holds);
             self.over = self.on_call.steps.is_empty()
                 && plan.acts.is_empty()
                 && p22_no_dead_end::is_back(self, &holds);
@@ -85,14 +85,14 @@ impl World {
         while let Some(step) = self.on_call.steps.pop_front() {
             self.take_step(&step);
             // Only these steps take time.
-            if self.on_call.stopping.is_some() || self.storage.is_restoring || self.broken.is_some() {
+            if self.on_call.stopping.is_some() || self.storage.is_restoring || self.violation.is_some() {
                 break;
             }
         }
     }
 
     /// Ends the drains and exclusions, which were meant for the time of a fault, and lets rebuilt hosts rejoin.
-    fn welcome_hosts(&mut self, holds: &[Hold]) {
+    fn readmit_hosts(&mut self, holds: &[Hold]) {
         (0..self.hosts.len()).for_each(|host| self.remove_old(host));
         let fleet = self.fleet.clone();
         for (service, name) in self.services.clone().iter().enumerate() {
@@ -135,9 +135,9 @@ impl World {
         if choices.is_empty() {
             return;
         }
-        let (hold, steps) = self.chance.pick(&choices).clone();
+        let (hold, steps) = self.rng.pick(&choices).clone();
         if let Some(hold) = hold {
-            self.told(|| format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when()));
+            self.trace(|| format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when()));
             self.on_call.generation = self.generation_of_fix(hold);
             self.on_call.release = self.release_without_backup(hold);
         }
@@ -147,12 +147,8 @@ impl World {
     /// The alternatives whose conditions are true.
     fn choices(&self, hold: &Hold) -> Vec<Vec<Remedy>> {
         let advice = hold.ends_when();
-        let mut choices: Vec<Vec<Remedy>> = advice
-            .choices()
-            .into_iter()
-            .filter(|steps| self.applies(hold, steps[0]))
-            .map(|steps| steps.into_iter().cloned().collect())
-            .collect();
+        let applicable = advice.choices().into_iter().filter(|steps| self.applies(hold, steps[0]));
+        let mut choices: Vec<Vec<Remedy>> = applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
         // This advice asks in words for an update or a stop of the service.
         if let Why::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
             && !self.is_off(host)
@@ -187,7 +183,7 @@ impl World {
         // Half of the operators never override a guarantee for a live host, so the other remedies must suffice.
         let overrides = self.scenario.seed.is_multiple_of(2);
         let traits = |release: &ReleaseId| self.traits(self.service_no(&hold.service), release);
-        let migrates_well = |release| traits(release).migration.is_none_or(|it| it.code == 0);
+        let migration_succeeds = |release| traits(release).migration.is_none_or(|it| it.code == 0);
         match remedy {
             // Another fix would only replace the one that is staging.
             Remedy::PushFix(_) => {
@@ -202,17 +198,17 @@ impl World {
                 !self.settling && if service.is_some() { overrides } else { self.is_off(host) }
             }
             Remedy::RetryMigration(release, _) | Remedy::ResolveMigration(release, _, Some(_)) => {
-                migrates_well(release)
+                migration_succeeds(release)
             }
             Remedy::ReleaseQuarantine(release, _) => {
-                !self.settling || (migrates_well(release) && traits(release).ill.is_none())
+                !self.settling || (migration_succeeds(release) && traits(release).defect.is_none())
             }
             // A cause within the release cannot be fixed without a push.
             Remedy::Restart(service) => {
                 !self.settling
                     || self.fleet.services[service]
                         .last_completed()
-                        .is_none_or(|it| traits(&it.id).ill.is_none())
+                        .is_none_or(|it| traits(&it.id).defect.is_none())
             }
             Remedy::ListLocks(_) | Remedy::Exclude(None, _) => false,
             _ => true,
@@ -252,17 +248,17 @@ impl World {
         self.service_number(name).unwrap_or_else(|| unreachable!("advice names only known services"))
     }
 
-    fn met(&mut self, name: &'static str) {
-        self.on_call.coverage.met(Group::Advice, name);
+    fn hit(&mut self, name: &'static str) {
+        self.on_call.coverage.hit(Group::Advice, name);
     }
 
     /// Commits at once, so that a refusal is about the state for which the advice was given.
     fn request(&mut self, service: ServiceNo, request: Request) -> Result<(), Refusal> {
-        self.people += 1;
+        self.client_requests += 1;
         let mut by = self.caller();
         by.rights.is_operator = !self.on_call.is_ci;
         let act = Act::Ask { service: self.services[service].clone(), by, request };
-        match self.commit(&Self::command(format!("person {}", self.people), 1, act)) {
+        match self.commit(&Self::command(format!("person {}", self.client_requests), 1, act)) {
             Reply::Refused(refusal) => Err(refusal),
             _ => Ok(()),
         }

@@ -9,7 +9,7 @@ use model::{
 use super::Data;
 use crate::{
     ServiceNo,
-    coverage::words,
+    coverage::labels,
     invariants::{p21_safe_advice, p22_no_dead_end},
     world::World,
 };
@@ -17,15 +17,15 @@ use crate::{
 /// How long the operator watches a rollout before reading `status` again, in milliseconds.
 const WATCH: u64 = 4000;
 
-words! {
-    pub(super) fn remedy_word(Remedy), REMEDIES:
+labels! {
+    pub(super) fn remedy_label(Remedy), REMEDIES:
     Remedy::Contract(_) => "contract",
     Remedy::SetSchema(..) => "restore an own backup",
     Remedy::RecordRestore(..) => "restore a listed backup",
     Remedy::Stop(_) => "stop",
     Remedy::Start(_) => "start",
     Remedy::Restart(_) => "restart",
-    Remedy::PushFix(services) if 1 < services.len() => "push a joint fix",
+    Remedy::PushFix(services) if services.len() > 1 => "push a joint fix",
     Remedy::PushFix(_) => "push a fix",
     Remedy::RollBack(..) => "roll back",
     Remedy::RetryMigration(..) => "retry a migration",
@@ -38,8 +38,8 @@ words! {
 
 impl World {
     pub(super) fn take_step(&mut self, remedy: &Remedy) {
-        self.told(|| format!("the operator follows the advice: {remedy}"));
-        self.met(remedy_word(remedy));
+        self.trace(|| format!("the operator follows the advice: {remedy}"));
+        self.hit(remedy_label(remedy));
         self.on_call.commands += u32::from(self.settling);
         let Err(refusal) = self.carry_out(remedy) else { return };
         self.on_call.steps.clear();
@@ -51,13 +51,11 @@ impl World {
             | Refusal::HostNotFree { .. }
             | Refusal::Rejected(Rejection::RollingBack { .. }) => {
                 self.on_call.watches_until = self.at + WATCH;
-                return self.met("hint: busy");
+                return self.hit("hint: busy");
             }
             Refusal::Rejected(Rejection::TargetQuarantined { release, service }) => {
-                return self
-                    .on_call
-                    .steps
-                    .extend([Remedy::ReleaseQuarantine(release, service), remedy.clone()]);
+                let lift = Remedy::ReleaseQuarantine(release, service);
+                return self.on_call.steps.extend([lift, remedy.clone()]);
             }
             Refusal::Rejected(
                 Rejection::AdmittedBelowFloor { host } | Rejection::DrainedBelowFloor { host },
@@ -74,7 +72,7 @@ impl World {
             Refusal::Stopped { service, .. } => return self.on_call.steps.push_back(Remedy::Start(service)),
             _ => (),
         }
-        self.watch(|_, _| p22_no_dead_end::refused_without_hint(remedy, &refusal));
+        self.check_invariants(|_, _| p22_no_dead_end::refused_without_hint(remedy, &refusal));
     }
 
     fn carry_out(&mut self, remedy: &Remedy) -> Result<(), Refusal> {
@@ -88,7 +86,7 @@ impl World {
                 };
             }
             Remedy::Remove(host) => {
-                self.gone_host(host.as_ref()).into_iter().for_each(|host| self.evidence(host));
+                self.gone_host(host.as_ref()).into_iter().for_each(|host| self.commit_departure(host));
                 return Ok(());
             }
             Remedy::Exclude(Some(host), None) => {
@@ -108,7 +106,7 @@ impl World {
                 return Ok(());
             }
             Remedy::RecordRestore(backup, generation, service) => {
-                self.watch(|_, world| p21_safe_advice::names_backup(world, backup, generation));
+                self.check_invariants(|_, world| p21_safe_advice::names_backup(world, backup, generation));
                 self.finish_restore(self.storage.backups.get(&backup).cloned().unwrap_or_default(), backup);
                 (service, Request::RecordRestore { backup })
             }
@@ -149,17 +147,18 @@ impl World {
     /// Begins to overwrite the database. Returns whether this attempt succeeds.
     fn try_restore(&mut self) -> bool {
         self.storage.is_restoring = true;
-        self.watch(|_, world| p21_safe_advice::restore_starts(world));
-        let fails = !self.settling && self.chance.one_in(3);
+        self.check_invariants(|_, world| p21_safe_advice::restore_starts(world));
+        let fails = !self.settling && self.rng.one_in(3);
         if fails {
-            self.met("a restore fails halfway");
+            self.hit("a restore fails halfway");
         }
         !fails
     }
 
     fn finish_restore(&mut self, data: Data, taken: Revision) {
         let storage = &mut self.storage;
-        (storage.data, storage.is_restoring) = (data, false);
+        storage.data = data;
+        storage.is_restoring = false;
         storage.abandoned.extend(storage.backups.keys().filter(|id| taken < **id));
         storage.before_restore = self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
     }
@@ -172,7 +171,7 @@ impl World {
             Some(it) if data.contracted.contains(&it.release.generation()) => Verdict::Succeeded,
             Some(_) => Verdict::Retry,
             None if data.migrated.contains_key(id) => Verdict::Succeeded,
-            None => *self.chance.pick(&[Verdict::Retry, Verdict::Failed]),
+            None => *self.rng.pick(&[Verdict::Retry, Verdict::Failed]),
         }
     }
 }

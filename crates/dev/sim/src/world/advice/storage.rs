@@ -85,12 +85,8 @@ impl Storage {
     pub(crate) fn name_backup(&mut self, before: &Fleet, after: &Fleet) {
         for (name, service) in &before.services {
             if let Some(lock) = &service.migration_lock
-                && after.services[name]
-                    .database
-                    .history
-                    .backups
-                    .last()
-                    .is_some_and(|it| it.id == after.revision)
+                && let Some(backup) = after.services[name].database.history.backups.last()
+                && backup.id == after.revision
                 && let Some(data) = self.unreported.remove(&lock.fence)
             {
                 self.backups.insert(after.revision, data);

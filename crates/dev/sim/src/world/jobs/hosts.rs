@@ -10,7 +10,7 @@ use model::{
 use crate::{
     At, HostNo, ServiceNo,
     coverage::Group,
-    world::{From, World},
+    world::{Origin, World},
 };
 
 /// A run that has really started. It outlives its agent.
@@ -27,7 +27,7 @@ pub(crate) struct JobProcess {
 #[derive(Default)]
 pub(crate) struct JobAgent {
     pub(crate) assigned: BTreeMap<ServiceName, AssignedJobs>,
-    /// The unanswered proposals, by letter.
+    /// The unanswered proposals, by index.
     pending: BTreeMap<usize, Topic>,
 }
 
@@ -47,8 +47,8 @@ impl World {
     pub(super) fn submit_once(&mut self, host: HostNo, topic: Topic, act: Act) {
         let Some(agent) = &mut self.hosts[host].agent else { return };
         if agent.jobs.pending.values().all(|pending| *pending != topic) {
-            agent.jobs.pending.insert(self.letters.len(), topic);
-            self.submit(host, From::Job, act);
+            agent.jobs.pending.insert(self.proposals.len(), topic);
+            self.submit(host, Origin::Job, act);
         }
     }
 
@@ -88,19 +88,19 @@ impl World {
         Some(JobReport::Ended { job, fence, end, duration: Duration::from_millis(lasted) })
     }
 
-    pub(in crate::world) fn on_job_reply(&mut self, host: HostNo, letter: usize, reply: &Reply) {
+    pub(in crate::world) fn on_job_reply(&mut self, host: HostNo, proposal: usize, reply: &Reply) {
         let Some(agent) = &mut self.hosts[host].agent else { return };
-        let Some(Topic::Run(service, run)) = agent.jobs.pending.remove(&letter) else { return };
-        let Act::Report { report: Report::Job(report), .. } = &self.letters[letter].command.act else {
+        let Some(Topic::Run(service, run)) = agent.jobs.pending.remove(&proposal) else { return };
+        let Act::Report { report: Report::Job(report), .. } = &self.proposals[proposal].command.act else {
             return;
         };
         match (report, reply) {
             (JobReport::Start { .. }, Reply::Refused(_)) => {
-                self.jobs.coverage.met(Group::Job, "refused start");
+                self.jobs.coverage.hit(Group::Job, "refused start");
             }
             (JobReport::Start { .. }, _) => self.spawn_job(host, service, *run),
             _ if self.jobs.processes.iter().all(|process| process.run.fence != run.fence) => {
-                self.jobs.coverage.met(Group::Job, "no record");
+                self.jobs.coverage.hit(Group::Job, "no record");
             }
             _ => (),
         }
@@ -108,17 +108,17 @@ impl World {
 
     fn spawn_job(&mut self, host: HostNo, service: ServiceNo, run: JobRun) {
         // A crash here leaves a run that the fleet has allowed, and that the host has no record of.
-        if !self.settling && self.chance.one_in(50) {
+        if !self.settling && self.rng.one_in(50) {
             return self.restart_agent(host);
         }
-        let (takes, end) = match self.chance.below(10) {
+        let (takes, end) = match self.rng.below(10) {
             0 => (60_000, JobEnd::TimedOut),
             1 => (100, JobEnd::Failed { reason: "exit code 1".into() }),
-            _ => (*self.chance.pick(&[100, 3_000, 25_000]), JobEnd::Succeeded),
+            _ => (*self.rng.pick(&[100, 3_000, 25_000]), JobEnd::Succeeded),
         };
-        self.told(|| format!("h{host} {service}: job {} runs for {takes} ms: {:?}", run.job, run.trigger));
+        self.trace(|| format!("h{host} {service}: job {} runs for {takes} ms: {:?}", run.job, run.trigger));
         let process = JobProcess { host, service, run, began: self.at, ends: self.at + takes, end };
-        self.watch(|invariants, world| invariants.job_starts(world, &process));
+        self.check_invariants(|invariants, world| invariants.job_starts(world, &process));
         self.jobs.processes.push(process);
     }
 
@@ -127,7 +127,7 @@ impl World {
         for process in self.jobs.processes.iter_mut().filter(|it| it.host == host && it.ends > self.at) {
             process.ends = self.at;
             process.end = JobEnd::Unknown { reason: "the host rebooted".into() };
-            self.jobs.coverage.met(Group::Job, "lost in a reboot");
+            self.jobs.coverage.hit(Group::Job, "lost in a reboot");
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) use self::hosts::{JobAgent, JobProcess};
 use super::World;
 use crate::{
     Coverage, HostNo, ServiceNo,
-    coverage::{EXCEPTIONS, Group, Names, hold_word},
+    coverage::{EXCEPTIONS, Group, Names, hold_label},
     invariants::Applied,
     scenario::JobEvent,
 };
@@ -61,8 +61,8 @@ pub(crate) struct Jobs {
     pub(crate) was_majority_ahead: bool,
     /// The state before the entries on jobs at the end of the log.
     replica: Arc<Fleet>,
-    /// Earlier letters were sent to the cluster before the recovery.
-    pub(super) first_letter: usize,
+    /// Earlier proposals were sent to the cluster before the recovery.
+    pub(super) first_proposal: usize,
     pub(super) coverage: Coverage,
 }
 
@@ -130,9 +130,9 @@ impl World {
         };
         let newest = self.fleet.incarnation;
         fleet.rebuild(RebuildParams { from, newest, drawn: 1, gone: BTreeSet::new(), at: self.true_wall() });
-        self.told(|| "the cluster is recovered".to_owned());
+        self.trace(|| "the cluster is recovered".to_owned());
         self.fleet = Arc::new(fleet);
-        self.jobs.first_letter = self.letters.len();
+        self.jobs.first_proposal = self.proposals.len();
         for host in 0..self.hosts.len() {
             self.hosts[host].behind = None;
             self.restart_agent(host);
@@ -152,21 +152,21 @@ impl World {
         if !self.scenario.has_jobs || !self.is_awake(host) {
             return;
         }
-        if let Some(place) = self.leaders.iter().rposition(|leader| leader.host == host) {
-            self.plan_jobs(place, host);
+        if let Some(index) = self.leaders.iter().rposition(|leader| leader.host == host) {
+            self.plan_jobs(index, host);
         }
         self.report_jobs(host);
     }
 
-    fn plan_jobs(&mut self, place: usize, host: HostNo) {
+    fn plan_jobs(&mut self, index: usize, host: HostNo) {
         let voters = self.voters();
         let ahead = voters.iter().filter(|voter| self.jobs.were_ahead.contains(voter)).count();
         self.jobs.was_majority_ahead |= ahead > voters.len() / 2;
         let voters = voters.iter().map(|voter| self.hosts[*voter].name.clone()).collect();
-        self.leaders[place].sightings.set_voters(self.hosts[host].name.clone(), voters);
-        let leader = &self.leaders[place];
-        for word in leader.holds.iter().map(|hold| hold_word(&hold.why)).filter(|word| HOLDS.contains(word)) {
-            self.jobs.coverage.met(Group::Job, word);
+        self.leaders[index].sightings.set_voters(self.hosts[host].name.clone(), voters);
+        let leader = &self.leaders[index];
+        for word in leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|word| HOLDS.contains(word)) {
+            self.jobs.coverage.hit(Group::Job, word);
         }
         let planner = JobPlanner {
             fleet: leader.frozen.as_ref().unwrap_or(&self.fleet),
@@ -190,7 +190,7 @@ impl World {
             self.jobs.replica = self.fleet.clone();
         }
         if let Some(case) = case_of(applied.act).filter(|_| !matches!(applied.reply, Reply::Refused(_))) {
-            self.jobs.coverage.met(Group::Job, case);
+            self.jobs.coverage.hit(Group::Job, case);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What happened, in words.
+//! Formats the trace of a counterexample.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,11 +8,11 @@ use model::{
 };
 
 use super::{
-    local::{Body, Happens, Letter, Local, hosts_of, name},
+    node::{Body, Input, Message, Node, hosts_of, name},
     search::{Action, Search},
 };
 
-/// One event of a story.
+/// One event of a trace.
 #[derive(Debug, Clone)]
 pub(super) struct Step(String);
 
@@ -22,36 +22,36 @@ impl fmt::Display for Step {
     }
 }
 
-/// Rosters by letter, in the order in which they are met.
+/// Names rosters A, B, and so on, in order of appearance.
 #[derive(Default)]
 struct Names {
     seen: BTreeMap<ClusterId, char>,
 }
 
-/// Plays what happened again, and says it. Answers that change nothing at who gives them are not events.
-pub(super) fn story(search: &mut Search, path: &[Action]) -> Vec<Step> {
+/// Replays a path and describes each step. Answers that do not change their sender are omitted.
+pub(super) fn describe(search: &mut Search, path: &[Action]) -> Vec<Step> {
     let mut state = search.first();
     let mut names = Names::default();
     let mut steps = Vec::new();
-    let first = search.table.local(state.locals[0]).former.record();
+    let first = search.table.node(state.nodes[0]).former.record();
     if let Some(roster) = first.bound() {
         names.roster(roster);
     }
     for action in path {
         let host = usize::from(action.host);
-        let before = search.table.local(state.locals[host]).clone();
-        let what = match action.happens {
-            Happens::Arrives(letter) => arrives(search.table.letter(letter), &mut names),
-            other => happens(&before, other, &mut names),
+        let before = search.table.node(state.nodes[host]).clone();
+        let what = match action.input {
+            Input::Deliver(message) => describe_message(search.table.message(message), &mut names),
+            other => describe_input(&before, other, &mut names),
         };
-        let Some(then) = search.then(&state, *action) else { break };
-        state = then;
-        let after = search.table.local(state.locals[host]);
+        let Some(successor) = search.successor(&state, *action) else { break };
+        state = successor;
+        let after = search.table.node(state.nodes[host]);
         let mut text = format!("{} {what}", name(host));
-        if let Some(became) = became(&before, after, &mut names) {
-            text.push_str(&format!(", and {became}"));
+        if let Some(state_change) = state_change(&before, after, &mut names) {
+            text.push_str(&format!(", and {state_change}"));
         }
-        if action.cut > 0 {
+        if action.crash_point > 0 {
             text.push_str(", and crashes before it does more");
         }
         steps.push(Step(text));
@@ -59,30 +59,30 @@ pub(super) fn story(search: &mut Search, path: &[Action]) -> Vec<Step> {
     steps
 }
 
-fn happens(local: &Local, happens: Happens, names: &mut Names) -> String {
+fn describe_input(node: &Node, input: Input, names: &mut Names) -> String {
     let text = |bits: u8| hosts_of(bits).map(|host| name(host).to_string()).collect::<Vec<_>>().join(" ");
-    match happens {
-        Happens::Arrives(_) => String::new(),
-        Happens::Late => "has waited long enough".into(),
-        Happens::Listed { shown, dead: 0 } => format!("is given the list {}", text(shown)),
-        Happens::Listed { shown, dead } => {
+    match input {
+        Input::Deliver(_) => String::new(),
+        Input::Timeout => "times out".into(),
+        Input::Listed { shown, dead: 0 } => format!("is given the list {}", text(shown)),
+        Input::Listed { shown, dead } => {
             format!("is given the list {}, of whom {} is terminated", text(shown & !dead), text(dead))
         }
-        Happens::Started => match &local.running {
+        Input::Started => match &node.running {
             Some(roster) => format!("STARTS THE GROUP of {}", names.roster(roster)),
             None => "starts nothing".into(),
         },
-        Happens::NotStarted => "cannot start the group: its disk is full".into(),
-        Happens::Crash => "crashes, and starts again".into(),
-        Happens::Emptied => "starts again with an empty disk".into(),
-        Happens::Terminated => "is terminated".into(),
-        Happens::SetAside(host) => format!("is told by an operator to go on without {}", name(host)),
+        Input::StartFailed => "cannot start the group: its disk is full".into(),
+        Input::Crash => "crashes, and starts again".into(),
+        Input::DiskLost => "starts again with an empty disk".into(),
+        Input::Terminated => "is terminated".into(),
+        Input::SetAside(host) => format!("is bootstrapped by an operator without {}", name(host)),
     }
 }
 
-fn arrives(letter: &Letter, names: &mut Names) -> String {
-    let from = name(letter.from);
-    match &letter.body {
+fn describe_message(message: &Message, names: &mut Names) -> String {
+    let from = name(message.from);
+    match &message.body {
         Body::Ask(ask) => match &ask.question {
             Question::Group => format!("is asked by {from} for a group"),
             Question::Agree(roster) => format!("is asked by {from} to agree to {}", names.roster(roster)),
@@ -91,16 +91,16 @@ fn arrives(letter: &Letter, names: &mut Names) -> String {
             }
         },
         Body::Answer(answer) => match &answer.said {
-            Said::NoGroup { agreed: None, .. } => format!("hears that {from} has no group"),
-            Said::NoGroup { agreed: Some(_), .. } => format!("hears that {from} has no group but is bound"),
-            Said::Group { cluster } => format!("hears that {from} has the group {}", names.cluster(cluster)),
-            Said::Agreed { cluster } => format!("hears that {from} agrees to {}", names.cluster(cluster)),
+            Said::NoGroup { agreed: None, .. } => format!("learns that {from} has no group"),
+            Said::NoGroup { agreed: Some(_), .. } => format!("learns that {from} has no group but is bound"),
+            Said::Group { cluster } => format!("learns that {from} has the group {}", names.cluster(cluster)),
+            Said::Agreed { cluster } => format!("learns that {from} agrees to {}", names.cluster(cluster)),
             Said::Refused { cluster, why: why @ Refusal::LeavesOut(_) } => {
-                format!("hears that {from} refuses {}: {why}", names.cluster(cluster))
+                format!("learns that {from} refuses {}: {why}", names.cluster(cluster))
             }
-            Said::Refused { cluster, .. } => format!("hears that {from} refuses {}", names.cluster(cluster)),
+            Said::Refused { cluster, .. } => format!("learns that {from} refuses {}", names.cluster(cluster)),
             Said::Withdrawn { cluster } => {
-                format!("hears that {from} has withdrawn from {}", names.cluster(cluster))
+                format!("learns that {from} has withdrawn from {}", names.cluster(cluster))
             }
         },
         Body::Contact(cluster) => {
@@ -110,14 +110,14 @@ fn arrives(letter: &Letter, names: &mut Names) -> String {
     }
 }
 
-/// What a host has become.
-fn became(before: &Local, after: &Local, names: &mut Names) -> Option<String> {
-    let was = &before.former.record().standing;
-    let is = &after.former.record().standing;
-    if was == is || after.is_terminated {
+/// Describes a change of the host's forming state.
+fn state_change(before: &Node, after: &Node, names: &mut Names) -> Option<String> {
+    let old = &before.former.record().standing;
+    let new = &after.former.record().standing;
+    if old == new || after.is_terminated {
         return None;
     }
-    Some(match is {
+    Some(match new {
         FormingState::Free => "is free again".into(),
         FormingState::Agreed(roster) => format!("agrees to {}", names.roster(roster)),
         FormingState::Withdrawn(roster) => format!("withdraws from {}", names.cluster(&roster.cluster)),

@@ -1,4 +1,4 @@
-//! One host: its machine as it ships, its disk, and all that can happen to it.
+//! One host: its shipped state machine, its disk and its possible inputs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,16 +14,15 @@ use model::{
     },
 };
 
-use super::{HostNo, scenario::Scenario, table::LetterId};
+use super::{HostNo, scenario::Scenario, table::MessageId};
 
-/// Everything that a host waits for by itself is over then.
-const LATE: Timestamp = Timestamp(1000);
+/// By this time, all of a host's timers have expired.
+const ALL_EXPIRED: Timestamp = Timestamp(1000);
 const RETRY: Duration = Duration::from_millis(5);
 const HEAD_START: Duration = Duration::from_millis(1);
 
-/// A host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Local {
+pub(super) struct Node {
     pub(super) host: HostNo,
     /// How often its state directory was emptied.
     pub(super) disk: u8,
@@ -38,59 +37,56 @@ pub(super) struct Local {
     pub(super) is_terminated: bool,
 }
 
-/// A message.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct Letter {
+pub(super) struct Message {
     pub(super) from: HostNo,
     pub(super) to: HostNo,
     pub(super) body: Body,
 }
 
-/// What a message says.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum Body {
     Ask(Ask),
     Answer(Answer),
     /// The first message of a group's Raft.
     Contact(ClusterId),
-    /// The group took the host in.
+    /// The group has admitted the host.
     Joined(ClusterId),
 }
 
-/// What happens to a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Happens {
-    Arrives(LetterId),
-    /// So much time passes that everything is due.
-    Late,
-    /// The inventory answers, one bit for each host that is shown, and for each that it says is terminated.
+pub(super) enum Input {
+    Deliver(MessageId),
+    /// All timers expire.
+    Timeout,
+    /// The inventory answers, with bit sets of the listed and the terminated hosts.
     Listed {
         shown: u8,
         dead: u8,
     },
     /// The group is on the disk.
     Started,
-    NotStarted,
+    StartFailed,
     Crash,
-    Emptied,
+    DiskLost,
     Terminated,
     /// An operator sets a host aside.
     SetAside(HostNo),
 }
 
-/// A host after something happened, and what it sent.
+/// A host's state after an input, and the messages that it sent.
 #[derive(Debug, Clone)]
 pub(super) struct Outcome {
-    pub(super) local: Local,
-    pub(super) sent: Vec<Letter>,
+    pub(super) node: Node,
+    pub(super) sent: Vec<Message>,
 }
 
 pub(super) fn name(host: HostNo) -> HostId {
     let text = format!("h{}", host + 1);
-    text.parse().unwrap_or_else(|_| panic!("{text} is a host id"))
+    text.parse().unwrap_or_else(|_| panic!("invalid host id {text}"))
 }
 
-/// The place of a host that is named so.
+/// The index of the host with this name.
 pub(super) fn number(host: &HostId) -> HostNo {
     host.as_str().trim_start_matches('h').parse::<HostNo>().map_or(0, |number| number - 1)
 }
@@ -110,9 +106,9 @@ pub(super) fn hosts_of(bits: u8) -> impl Iterator<Item = HostNo> {
     (0..8).filter(move |host| bits & (1 << host) != 0)
 }
 
-impl Local {
+impl Node {
     pub(super) fn new(scenario: &Scenario, host: HostNo, disk: u8) -> Self {
-        let stored = if disk == 0 { begun(scenario, host) } else { Record::default() };
+        let stored = if disk == 0 { initial_record(scenario, host) } else { Record::default() };
         let former = former(scenario, host, disk, &stored);
         let group = if disk == 0 { formed(scenario, host) } else { None };
         let started =
@@ -130,15 +126,15 @@ impl Local {
         }
     }
 
-    /// The agent begins again, from what is stored.
+    /// Restarts the agent from its stored record.
     pub(super) fn restarted(&self, scenario: &Scenario) -> Self {
         let former = former(scenario, self.host, self.disk, &self.stored);
-        Self { former, running: None, ..self.clone() }.plain(scenario)
+        Self { former, running: None, ..self.clone() }.normalized(scenario)
     }
 
-    /// The same, without what the machine of a host that has a group remembers and does not use: it only answers, from its record, and starts its group
-    /// until that is done.
-    fn plain(mut self, scenario: &Scenario) -> Self {
+    /// Drops state that a host with a group no longer uses. Such a host only answers from its record, and finishes
+    /// initialising its group.
+    fn normalized(mut self, scenario: &Scenario) -> Self {
         if self.stored == *self.former.record() && self.stored.cluster().is_some() {
             self.former = former(scenario, self.host, self.disk, &self.stored);
             self.running = match &self.stored.standing {
@@ -167,55 +163,55 @@ impl Local {
         self.started.iter().chain(&self.lost).chain(starting).collect()
     }
 
-    /// What comes of it: first all the way, then with a crash after each effect.
+    /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
     pub(super) fn after(
         &self,
         scenario: &Scenario,
-        happens: Happens,
-        letter: Option<&Letter>,
+        input: Input,
+        message: Option<&Message>,
     ) -> Vec<Outcome> {
-        let alone = |local| vec![Outcome { local, sent: Vec::new() }];
-        let event = match happens {
-            Happens::Crash => return alone(self.restarted(scenario)),
-            Happens::Emptied => {
+        let without_messages = |node| vec![Outcome { node, sent: Vec::new() }];
+        let event = match input {
+            Input::Crash => return without_messages(self.restarted(scenario)),
+            Input::DiskLost => {
                 let lost = self.lost.union(&self.started).cloned().collect();
-                return alone(Self { lost, ..Self::new(scenario, self.host, self.disk + 1) });
+                return without_messages(Self { lost, ..Self::new(scenario, self.host, self.disk + 1) });
             }
-            Happens::Terminated => return alone(Self { is_terminated: true, ..self.restarted(scenario) }),
-            Happens::Arrives(_) => match letter {
-                Some(letter) => arrival(letter),
+            Input::Terminated => return without_messages(Self { is_terminated: true, ..self.restarted(scenario) }),
+            Input::Deliver(_) => match message {
+                Some(message) => arrival(message),
                 None => return Vec::new(),
             },
-            Happens::Late => Event::DeadlinePassed,
-            Happens::Listed { shown, dead } => {
+            Input::Timeout => Event::DeadlinePassed,
+            Input::Listed { shown, dead } => {
                 Event::Listed(hosts_of(shown).map(|host| listing(host, dead & (1 << host) != 0)).collect())
             }
-            Happens::SetAside(host) => {
+            Input::SetAside(host) => {
                 Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() }
             }
-            Happens::NotStarted => Event::InitialiseFailed { problem: "disk is full".into() },
-            Happens::Started => return self.has_started(scenario),
+            Input::StartFailed => Event::InitialiseFailed { problem: "disk is full".into() },
+            Input::Started => return self.finish_start(scenario),
         };
-        let now = if happens == Happens::Late { LATE } else { Timestamp(0) };
-        let mut local = self.clone();
-        if happens == Happens::NotStarted {
-            local.running = None;
+        let now = if input == Input::Timeout { ALL_EXPIRED } else { Timestamp(0) };
+        let mut node = self.clone();
+        if input == Input::StartFailed {
+            node.running = None;
         }
-        local.handle(scenario, event, now, letter.map(|letter| letter.from), Vec::new())
+        node.handle(scenario, event, now, message.map(|message| message.from), Vec::new())
     }
 
-    /// The group is on the disk; its Raft asks the other voters, and then the machine is told.
-    fn has_started(&self, scenario: &Scenario) -> Vec<Outcome> {
-        let mut local = self.clone();
-        let Some(roster) = local.running.take() else { return Vec::new() };
+    /// The group is on disk. Its Raft contacts the other voters, and then the machine is notified.
+    fn finish_start(&self, scenario: &Scenario) -> Vec<Outcome> {
+        let mut node = self.clone();
+        let Some(roster) = node.running.take() else { return Vec::new() };
         let cluster = roster.cluster.clone();
         let voters = roster.voters().map(|seat| number(&seat.identity.host)).filter(|to| *to != self.host);
         let body = Body::Contact(cluster.clone());
-        let sent: Vec<Letter> = voters.map(|to| Letter { from: self.host, to, body: body.clone() }).collect();
-        local.started.insert(roster);
-        let untold = Outcome { local: local.restarted(scenario), sent: sent.clone() };
-        let mut outcomes = local.handle(scenario, Event::Initialised { cluster }, Timestamp(0), None, sent);
-        outcomes.push(untold);
+        let sent: Vec<Message> = voters.map(|to| Message { from: self.host, to, body: body.clone() }).collect();
+        node.started.insert(roster);
+        let crashed = Outcome { node: node.restarted(scenario), sent: sent.clone() };
+        let mut outcomes = node.handle(scenario, Event::Initialised { cluster }, Timestamp(0), None, sent);
+        outcomes.push(crashed);
         outcomes
     }
 
@@ -225,33 +221,33 @@ impl Local {
         event: Event,
         now: Timestamp,
         asker: Option<HostNo>,
-        mut sent: Vec<Letter>,
+        mut sent: Vec<Message>,
     ) -> Vec<Outcome> {
-        let mut cut_short = Vec::new();
+        let mut crashes = Vec::new();
         for effect in self.former.handle(event, now) {
             self.perform(effect, asker, &mut sent);
-            cut_short.push(Outcome { local: self.restarted(scenario), sent: sent.clone() });
+            crashes.push(Outcome { node: self.restarted(scenario), sent: sent.clone() });
         }
         self.former = self.former.timeless();
-        let mut outcomes = vec![Outcome { local: self.plain(scenario), sent }];
-        outcomes.append(&mut cut_short);
+        let mut outcomes = vec![Outcome { node: self.normalized(scenario), sent }];
+        outcomes.append(&mut crashes);
         outcomes
     }
 
-    fn perform(&mut self, effect: Effect, asker: Option<HostNo>, sent: &mut Vec<Letter>) {
+    fn perform(&mut self, effect: Effect, asker: Option<HostNo>, sent: &mut Vec<Message>) {
         let from = self.host;
         match effect {
             Effect::Persist(record) => self.stored = record,
             Effect::Reply(answer) => {
-                sent.extend(asker.map(|to| Letter { from, to, body: Body::Answer(plain(answer)) }));
+                sent.extend(asker.map(|to| Message { from, to, body: Body::Answer(normalized(answer)) }));
             }
             Effect::Ask { to, ask, .. } => {
-                sent.push(Letter { from, to: number(&to), body: Body::Ask(ask) });
+                sent.push(Message { from, to: number(&to), body: Body::Ask(ask) });
             }
             Effect::Initialise(roster) => self.running = Some(roster),
             Effect::Join { cluster, via } => {
                 let member = via.keys().next().map(number);
-                let joined = |member| Letter { from: member, to: from, body: Body::Joined(cluster) };
+                let joined = |member| Message { from: member, to: from, body: Body::Joined(cluster) };
                 sent.extend(member.map(joined));
             }
             Effect::Refuse(_) => {}
@@ -265,13 +261,13 @@ fn proposed(hosts: u8) -> Option<Roster> {
     Roster::new(seats.first()?.1, 1, &seats, BTreeMap::new())
 }
 
-/// The group that a host has been in since before it begins.
+/// The host's group at the start of the scenario.
 fn formed(scenario: &Scenario, host: HostNo) -> Option<Roster> {
     (scenario.formed & (1 << host) != 0).then(|| proposed(scenario.formed)).flatten()
 }
 
-/// What a host has stored before it begins.
-fn begun(scenario: &Scenario, host: HostNo) -> Record {
+/// The host's record at the start of the scenario.
+fn initial_record(scenario: &Scenario, host: HostNo) -> Record {
     if let Some(Roster { cluster, .. }) = formed(scenario, host) {
         return Record { round: 1, standing: FormingState::Member { cluster }, ..Record::default() };
     }
@@ -282,24 +278,25 @@ fn begun(scenario: &Scenario, host: HostNo) -> Record {
     }
 }
 
-/// The same answer to whoever gets it: what it refused a roster for matters only where that names hosts, and what else it is bound to does not.
-fn plain(mut answer: Answer) -> Answer {
+/// Drops details that do not affect the receiver: the reason for a refusal, unless it names hosts, and which other
+/// roster the sender has agreed to.
+fn normalized(mut answer: Answer) -> Answer {
     match &mut answer.said {
         Said::Refused { why, .. } if !matches!(why, Refusal::LeavesOut(_)) => {
             *why = Refusal::Outdated { round: 0 }
         }
         Said::NoGroup { round, agreed: Some(cluster) } => {
             *round = 0;
-            *cluster = "another".parse().unwrap_or_else(|_| panic!("a cluster can be named so"));
+            *cluster = "another".parse().unwrap_or_else(|_| panic!("invalid cluster id"));
         }
         _ => {}
     }
     answer
 }
 
-fn arrival(letter: &Letter) -> Event {
-    let from = name(letter.from);
-    match letter.body.clone() {
+fn arrival(message: &Message) -> Event {
+    let from = name(message.from);
+    match message.body.clone() {
         Body::Ask(ask) => Event::Asked(ask),
         Body::Answer(answer) => Event::Answered { to: from, answer },
         Body::Contact(cluster) => Event::Contacted { cluster, from },

@@ -1,79 +1,78 @@
-//! CI and operators: what they ask, and what they are told.
+//! The requests of CI and operators, and their replies.
 
 use model::{
     ReleaseId, RolloutId,
     fleet::{Act, Basis, ChannelReading, Evidence, Found, Lock, Operator, Reply, Request, Verdict},
 };
 
-use super::{From, Happening, World};
+use super::{Origin, SimEvent, World};
 use crate::{HostNo, ServiceNo};
 
-/// Between two tries of a client, in milliseconds, and how many it makes.
-const RETRY: (u64, u32) = (500, 60);
+const RETRY_DELAY_MS: u64 = 500;
+const MAX_TRIES: u32 = 60;
 
-/// Longest time in which an operator thinks about what he was shown, in milliseconds.
-const THINKS: u64 = 6_000;
+/// The longest time between an operator's reading of the status and the resulting request.
+const MAX_THINK_TIME_MS: u64 = 6_000;
 
 const CHANNEL: &str = "https://example.com/stable";
 
-/// A push, and what its client was told.
+/// A push, and the rollout with which it was acknowledged.
 #[derive(Debug, Clone)]
 pub(crate) struct Pushed {
     pub(crate) service: ServiceNo,
     pub(crate) release: ReleaseId,
-    pub(crate) told: Option<RolloutId>,
+    pub(crate) acknowledged: Option<RolloutId>,
 }
 
 impl World {
-    /// Somebody asks something of a service.
+    /// Sends a request for a service.
     pub(super) fn ask(&mut self, service: ServiceNo, request: Request) {
         let push = match &request {
             Request::Push { release, .. } => {
-                self.pushed.push(Pushed { service, release: release.id.clone(), told: None });
+                self.pushed.push(Pushed { service, release: release.id.clone(), acknowledged: None });
                 Some(self.pushed.len() - 1)
             }
             _ => None,
         };
         let by = self.caller();
         let act = Act::Ask { service: self.services[service].clone(), by, request };
-        self.somebody(act, push);
+        self.send_as_client(act, push);
     }
 
-    /// Somebody asks something, through any agent, and again until there is an answer.
-    pub(super) fn somebody(&mut self, act: Act, push: Option<usize>) {
-        self.somebody_later(1, act, push);
+    /// Sends a client's command through any agent, and retries until it gets a reply.
+    pub(super) fn send_as_client(&mut self, act: Act, push: Option<usize>) {
+        self.send_as_client_later(1, act, push);
     }
 
-    fn somebody_later(&mut self, after: u64, act: Act, push: Option<usize>) {
-        self.people += 1;
-        let command = Self::command(format!("person {}", self.people), 1, act);
-        let letter = self.letter(0, From::Person { push }, command);
-        self.later(after, Happening::Asks { letter, tries: 0 });
+    fn send_as_client_later(&mut self, after: u64, act: Act, push: Option<usize>) {
+        self.client_requests += 1;
+        let command = Self::command(format!("person {}", self.client_requests), 1, act);
+        let proposal = self.add_proposal(0, Origin::Person { push }, command);
+        self.schedule(after, SimEvent::ClientRequest { proposal, tries: 0 });
     }
 
-    pub(super) fn asks(&mut self, letter: usize, tries: u32) {
-        let (pause, most) = RETRY;
-        if self.letters[letter].done {
+    pub(super) fn try_client_request(&mut self, proposal: usize, tries: u32) {
+        if self.proposals[proposal].done {
             return;
         }
-        if most <= tries && !self.settling {
-            // He gives up, without an answer.
-            self.letters[letter].done = true;
+        if tries >= MAX_TRIES && !self.settling {
+            // The client gives up.
+            self.proposals[proposal].done = true;
             return;
         }
         if self.working_leader().is_some() && !self.is_lost() {
-            let command = self.letters[letter].command.clone();
+            let command = self.proposals[proposal].command.clone();
             let reply = self.commit(&command);
             if !self.is_lost() {
-                self.letters[letter].done = true;
-                self.letters[letter].reply = Some(reply.clone());
-                if let From::Person { push } = self.letters[letter].of {
-                    self.person_hears(push, Some(reply));
+                self.proposals[proposal].done = true;
+                self.proposals[proposal].reply = Some(reply.clone());
+                if let Origin::Person { push } = self.proposals[proposal].origin {
+                    self.on_client_reply(push, Some(reply));
                 }
                 return;
             }
         }
-        self.later(pause, Happening::Asks { letter, tries: tries + 1 });
+        self.schedule(RETRY_DELAY_MS, SimEvent::ClientRequest { proposal, tries: tries + 1 });
     }
 
     /// Whether a person has sent such a request.
@@ -83,9 +82,9 @@ impl World {
             .any(|command| matches!(&command.act, Act::Ask { request, .. } if is_wanted(request)))
     }
 
-    pub(super) fn person_hears(&mut self, push: Option<usize>, reply: Option<Reply>) {
+    pub(super) fn on_client_reply(&mut self, push: Option<usize>, reply: Option<Reply>) {
         if let (Some(push), Some(Reply::Accepted(rollout) | Reply::Joined(rollout))) = (push, reply) {
-            self.pushed[push].told = Some(rollout);
+            self.pushed[push].acknowledged = Some(rollout);
         }
     }
 
@@ -119,8 +118,8 @@ impl World {
         let second = if abort { Request::Abort { leave: false } } else { Request::Rollback };
         for (who, request) in [("ann", Request::Rollback), ("bob", second)] {
             let by = Operator { basis, ..Operator::new(who, "the alarm") };
-            let thinks = 1 + self.chance.below(THINKS);
-            self.somebody_later(thinks, Act::Ask { service: name.clone(), by, request }, None);
+            let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
+            self.send_as_client_later(delay, Act::Ask { service: name.clone(), by, request }, None);
         }
     }
 
@@ -130,7 +129,7 @@ impl World {
             return;
         }
         let known = self.fleet.services.get(&self.services[service]);
-        let before = known.and_then(|known| known.channels.get(CHANNEL)).map(|heard| heard.mark.clone());
+        let before = known.and_then(|known| known.channels.get(CHANNEL)).map(|reading| reading.mark.clone());
         let (mark, found) =
             match release.map(|release| self.scenario.service(service).releases[release].release()) {
                 Some(release) => {
@@ -144,46 +143,46 @@ impl World {
     pub(super) fn drain_host(&mut self, host: HostNo) {
         let host = self.hosts[host].name.clone();
         let services = self.services.iter().cloned().collect();
-        self.somebody(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
+        self.send_as_client(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
     }
 
-    /// An operator breaks the slot that he was shown.
+    /// An operator breaks the slot that the status shows now.
     pub(super) fn break_slot(&mut self, service: ServiceNo, host: HostNo) {
         let name = self.hosts[host].name.clone();
         let here =
             self.fleet.hosts.get(&name).and_then(|record| record.services.get(&self.services[service]));
         if let Some(fence) = here.and_then(|here| here.change.as_ref()).map(|change| change.fence) {
-            self.breaks(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
+            self.ask_after_delay(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
         }
     }
 
-    /// An operator breaks the migration lock that he was shown.
+    /// An operator breaks the migration lock that the status shows now.
     pub(super) fn break_migration_lock(&mut self, service: ServiceNo, again: bool) {
         let known = self.fleet.services.get(&self.services[service]);
         let lock = known.and_then(|known| known.migration_lock.as_ref());
         if let Some((fence, release)) = lock.map(|lock| (lock.fence, lock.release.id.clone())) {
-            let after = self.breaks(service, Request::BreakGrant { lock: Lock::Migration, fence });
+            let after = self.ask_after_delay(service, Request::BreakGrant { lock: Lock::Migration, fence });
             if again {
                 let request = Request::ResolveMigration { release, verdict: Verdict::Retry };
-                self.asks_later(after + 500, service, request);
+                self.ask_later(after + 500, service, request);
             }
         }
     }
 
-    /// What is broken was shown a while before; how long, in milliseconds.
-    fn breaks(&mut self, service: ServiceNo, request: Request) -> u64 {
-        let thinks = 1 + self.chance.below(THINKS);
-        self.asks_later(thinks, service, request);
-        thinks
+    /// Sends a request after a random delay, which it returns in milliseconds.
+    fn ask_after_delay(&mut self, service: ServiceNo, request: Request) -> u64 {
+        let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
+        self.ask_later(delay, service, request);
+        delay
     }
 
-    fn asks_later(&mut self, after: u64, service: ServiceNo, request: Request) {
+    fn ask_later(&mut self, after: u64, service: ServiceNo, request: Request) {
         let by = Operator::new("ann", "because");
         let act = Act::Ask { service: self.services[service].clone(), by, request };
-        self.somebody_later(after, act, None);
+        self.send_as_client_later(after, act, None);
     }
 
-    /// An operator says how the migration that waits for a word ended.
+    /// An operator resolves a migration whose result is unknown.
     pub(super) fn resolve(&mut self, service: ServiceNo, verdict: u8) {
         let verdict = match verdict {
             0 => Verdict::Succeeded,
@@ -199,35 +198,35 @@ impl World {
 
     pub(super) fn unquarantine(&mut self, service: ServiceNo) {
         let known = self.fleet.services.get(&self.services[service]);
-        let condemned: Vec<ReleaseId> =
+        let quarantined: Vec<ReleaseId> =
             known.map(|known| known.quarantine.keys().cloned().collect()).unwrap_or_default();
-        for release in condemned {
+        for release in quarantined {
             self.ask(service, Request::ReleaseQuarantine { release });
         }
     }
 
-    /// An operator has seen that another machine has a host's name.
+    /// An operator removes the predecessor of a rebuilt host.
     pub(super) fn remove_old(&mut self, host: HostNo) {
         let here = &self.hosts[host];
         let known = self.fleet.hosts.get(&here.name);
         if !known.is_some_and(|known| known.departed.is_none() && known.state != here.state) {
             return;
         }
-        // While he waits for an answer he does not ask again: a second word would be about the new one.
-        let asked = here.removal.and_then(|letter| self.letters.get(letter));
-        if asked.is_some_and(|letter| !letter.done) {
+        // A second request while the first is pending would remove the new host.
+        let asked = here.removal.and_then(|proposal| self.proposals.get(proposal));
+        if asked.is_some_and(|proposal| !proposal.done) {
             return;
         }
         let by = Operator::new("ann", "it was built anew");
         let act = Act::Depart { host: here.name.clone(), evidence: Evidence::Removed(by) };
-        self.hosts[host].removal = Some(self.letters.len());
-        self.somebody(act, None);
+        self.hosts[host].removal = Some(self.proposals.len());
+        self.send_as_client(act, None);
     }
 
-    /// The cloud has said that a host is no more, or an operator has; the leader writes it down.
-    pub(super) fn evidence(&mut self, host: HostNo) {
+    /// Commits the departure of a host that the cloud or an operator has reported as gone.
+    pub(super) fn commit_departure(&mut self, host: HostNo) {
         if self.working_leader().is_none() {
-            return self.later(1000, Happening::Evidence { host });
+            return self.schedule(1000, SimEvent::Evidence { host });
         }
         let evidence = if self.hosts[host].removed {
             Evidence::Removed(Operator::new("ann", "it burns"))
@@ -235,9 +234,9 @@ impl World {
             Evidence::Terminated
         };
         let act = Act::Depart { host: self.hosts[host].name.clone(), evidence };
-        self.people += 1;
-        let command = Self::command(format!("inventory {}", self.people), 1, act);
+        self.client_requests += 1;
+        let command = Self::command(format!("inventory {}", self.client_requests), 1, act);
         self.commit(&command);
-        self.reconsider();
+        self.elect_if_needed();
     }
 }

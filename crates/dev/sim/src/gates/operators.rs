@@ -9,11 +9,11 @@ use model::{
 };
 
 use super::add_gates;
-use crate::Chance;
+use crate::Rng;
 
 const REASON: &str = "an incident";
 
-/// Something that people do about gates.
+/// An operator action that concerns gates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Do what the holds ask for.
@@ -73,8 +73,8 @@ fn lacks_comparison(wait: &GateWait) -> bool {
     matches!(wait, GateWait::Unknown { reason, .. } if reason.contains("no unchanged host"))
 }
 
-/// The first remedy of each gate that needs a person. Alarms that can be read are left alone, as they must stop holding when
-/// they are quiet.
+/// The first remedy of each gate that needs a person. Alarms that can be read are left alone, as they must stop holding
+/// when they are quiet.
 fn remedies(holds: &[Hold]) -> Vec<Act> {
     let is_due = |hold: &&Hold| match &hold.why {
         Why::Gate { wait } if lacks_comparison(wait) => hold.needs_person,
@@ -83,17 +83,13 @@ fn remedies(holds: &[Hold]) -> Vec<Act> {
         }
         _ => false,
     };
-    holds
-        .iter()
-        .filter(is_due)
-        .filter_map(|hold| hold.ends_when().remedies().next().map(carry_out))
-        .flatten()
-        .collect()
+    let due = holds.iter().filter(is_due);
+    due.filter_map(|hold| hold.ends_when().remedies().next().map(carry_out)).flatten().collect()
 }
 
 impl Action {
-    pub(crate) fn draw(chance: &mut Chance) -> Self {
-        match chance.below(32) {
+    pub(crate) fn draw(rng: &mut Rng) -> Self {
+        match rng.below(32) {
             0..=11 => Self::FollowHolds,
             12..=20 => Self::Approve,
             21..=23 => Self::Override,
@@ -105,8 +101,8 @@ impl Action {
         }
     }
 
-    pub(crate) fn draw_incident(chance: &mut Chance) -> Self {
-        match chance.below(16) {
+    pub(crate) fn draw_incident(rng: &mut Rng) -> Self {
+        match rng.below(16) {
             0..=5 => Self::RollBack,
             6..=9 => Self::RetryJob,
             10 => Self::Pause,
@@ -118,54 +114,51 @@ impl Action {
 
     /// Its acts in this state. `seed` chooses the service, the gate and the person.
     pub(crate) fn acts(self, seed: u64, fleet: &Fleet, holds: &[Hold]) -> Vec<Act> {
-        let mut chance = Chance::new(seed, 0);
-        let Some((name, service)) = fleet.services.iter().nth(chance.index(fleet.services.len())) else {
+        let mut rng = Rng::new(seed, 0);
+        let Some((name, service)) = fleet.services.iter().nth(rng.index(fleet.services.len())) else {
             return Vec::new();
         };
-        let mut by = operator(["ann", "bob", "ci"][chance.index(3)]);
-        let rollout = service.next.filter(|_| chance.one_in(2)).or(service.active);
-        let release = service
-            .rollouts
-            .values()
-            .nth(chance.index(service.rollouts.len()))
-            .and_then(|it| it.target.clone());
-        let gate = any_gate(&mut chance, service);
+        let mut by = operator(["ann", "bob", "ci"][rng.index(3)]);
+        let rollout = service.next.filter(|_| rng.one_in(2)).or(service.active);
+        let index = rng.index(service.rollouts.len());
+        let release = service.rollouts.values().nth(index).and_then(|it| it.target.clone());
+        let gate = any_gate(&mut rng, service);
         let request = match self {
             Self::FollowHolds => return remedies(holds),
             Self::Freeze => return vec![Act::Freeze { by }],
             Self::Thaw => return vec![Act::Thaw { by }],
             Self::Approve => {
-                by.caller.take_if(|_| chance.one_in(5));
+                by.caller.take_if(|_| rng.one_in(5));
                 // A typed name must not make another person.
                 by.name = seed.to_string();
-                rollout.map(|rollout| Request::Approve { rollout, gate: chance.one_in(3).then_some(gate) })
+                rollout.map(|rollout| Request::Approve { rollout, gate: rng.one_in(3).then_some(gate) })
             }
             Self::Override => rollout.map(|rollout| Request::OpenGate { rollout, gate }),
             Self::Quarantine => release.map(|release| Request::Quarantine { release: release.id }),
             Self::RollbackAndQuarantine => Some(Request::RollbackAndQuarantine),
-            Self::RollBack => Some(any_rollback(&mut chance, service, &mut by)),
+            Self::RollBack => Some(any_rollback(&mut rng, service, &mut by)),
             Self::RetryJob => {
                 by.rights.is_operator = false;
-                let also = any_partners(&mut chance, service);
-                any_release(&mut chance, service).map(|release| push(release, None, also))
+                let also = any_partners(&mut rng, service);
+                any_release(&mut rng, service).map(|release| push(release, None, also))
             }
             Self::Pause => Some(Request::Pause),
             Self::Ban => {
-                let ban = Ban::Person(["bob", "cat"][chance.index(2)].into());
-                return vec![if chance.one_in(4) { Act::LiftBan { ban, by } } else { Act::Ban { ban, by } }];
+                let ban = Ban::Person(["bob", "cat"][rng.index(2)].into());
+                return vec![if rng.one_in(4) { Act::LiftBan { ban, by } } else { Act::Ban { ban, by } }];
             }
             // The first push brings the scenario's policy.
             Self::AddGates if service.policy == Policy::default() => None,
             Self::AddGates => {
                 let mut policy = service.policy.clone();
-                add_gates(&mut chance, &mut policy);
-                Some(match release.filter(|_| chance.one_in(2)) {
+                add_gates(&mut rng, &mut policy);
+                Some(match release.filter(|_| rng.one_in(2)) {
                     Some(release) => push(release, Some(policy), Vec::new()),
                     None => Request::SetPolicy { policy },
                 })
             }
             Self::DropGates => {
-                let is_operator = chance.one_in(2);
+                let is_operator = rng.one_in(2);
                 by.rights = Rights { is_operator, knows_gates: !is_operator };
                 let policy = Some(Policy { gates: Vec::new(), alarms: Vec::new(), ..service.policy.clone() });
                 release.filter(|_| service.policy.is_gated()).map(|release| push(release, policy, Vec::new()))
@@ -185,30 +178,30 @@ fn push(release: Release, policy: Option<Policy>, also: Vec<ServiceName>) -> Req
 }
 
 /// A release from the history, most often one that has completed.
-fn any_release(chance: &mut Chance, service: &Service) -> Option<Release> {
-    if chance.one_in(3) {
-        return service.rollouts.values().nth(chance.index(service.rollouts.len()))?.target.clone();
+fn any_release(rng: &mut Rng, service: &Service) -> Option<Release> {
+    if rng.one_in(3) {
+        return service.rollouts.values().nth(rng.index(service.rollouts.len()))?.target.clone();
     }
-    service.completed.get(chance.index(service.completed.len())).cloned()
+    service.completed.get(rng.index(service.completed.len())).cloned()
 }
 
-fn any_partners(chance: &mut Chance, service: &Service) -> Vec<ServiceName> {
-    service.database.partners.iter().filter(|_| chance.one_in(2)).cloned().collect()
+fn any_partners(rng: &mut Rng, service: &Service) -> Vec<ServiceName> {
+    service.database.partners.iter().filter(|_| rng.one_in(2)).cloned().collect()
 }
 
-fn any_rollback(chance: &mut Chance, service: &Service, by: &mut Operator) -> Request {
-    let also = any_partners(chance, service);
-    by.rights.is_operator = !chance.one_in(4);
-    if let Some(release) = any_release(chance, service).filter(|_| chance.one_in(6)) {
+fn any_rollback(rng: &mut Rng, service: &Service, by: &mut Operator) -> Request {
+    let also = any_partners(rng, service);
+    by.rights.is_operator = !rng.one_in(4);
+    if let Some(release) = any_release(rng, service).filter(|_| rng.one_in(6)) {
         by.reason = format!("{}{}", Operator::LEGACY_ROLLBACK_PREFIX, release.id);
         return push(release, None, also);
     }
-    let [from, to] = [(); 2].map(|()| Some(any_release(chance, service).filter(|_| chance.one_in(3))?.id));
-    Request::Revert(Revert { also, from, to, quarantine: chance.one_in(5), ..Revert::default() })
+    let [from, to] = [(); 2].map(|()| Some(any_release(rng, service).filter(|_| rng.one_in(3))?.id));
+    Request::Revert(Revert { also, from, to, quarantine: rng.one_in(5), ..Revert::default() })
 }
 
-fn any_gate(chance: &mut Chance, Service { policy, .. }: &Service) -> String {
+fn any_gate(rng: &mut Rng, Service { policy, .. }: &Service) -> String {
     let names =
         policy.gates.iter().map(|it| it.name.as_str()).chain(policy.alarms.iter().map(|it| it.name.as_str()));
-    (*chance.pick(&names.chain([FREEZE]).collect::<Vec<_>>())).to_owned()
+    (*rng.pick(&names.chain([FREEZE]).collect::<Vec<_>>())).to_owned()
 }

@@ -1,16 +1,16 @@
-//! Numbers that look drawn: the same seed gives the same ones, on every machine and with every compiler.
+//! A random number generator that gives the same sequence for a seed on every machine and compiler.
 
-/// A stream of numbers. SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
+/// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", 2014).
 #[derive(Debug, Clone)]
-pub(crate) struct Chance(u64);
+pub(crate) struct Rng(u64);
 
-impl Chance {
-    /// The stream of a seed; `stream` tells apart what is drawn for different purposes, so that one does not shift the other.
+impl Rng {
+    /// Each purpose uses its own `stream`, so that its draws do not shift the others.
     #[must_use]
     pub(crate) fn new(seed: u64, stream: u64) -> Self {
-        let mut chance = Self(seed ^ stream.wrapping_mul(0xd1b5_4a32_d192_ed03));
-        chance.next();
-        chance
+        let mut rng = Self(seed ^ stream.wrapping_mul(0xd1b5_4a32_d192_ed03));
+        rng.next();
+        rng
     }
 
     fn next(&mut self) -> u64 {
@@ -26,28 +26,28 @@ impl Chance {
         self.next() % limit.max(1)
     }
 
-    /// A number from `least` to `most`, both included.
-    pub(crate) fn between(&mut self, least: u64, most: u64) -> u64 {
-        least + self.below(most.saturating_sub(least) + 1)
+    /// A number in `min..=max`.
+    pub(crate) fn between(&mut self, min: u64, max: u64) -> u64 {
+        min + self.below(max.saturating_sub(min) + 1)
     }
 
-    /// Whether the one in so many comes.
+    /// Returns true with probability `1 / number`.
     pub(crate) fn one_in(&mut self, number: u64) -> bool {
         self.below(number) == 0
     }
 
-    /// Whether it comes, so many times of a thousand.
+    /// Returns true with probability `number / 1000`.
     pub(crate) fn per_mille(&mut self, number: u64) -> bool {
         self.below(1000) < number
     }
 
-    /// One of the items, of which there is at least one.
+    /// A random element of a non-empty slice.
     pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         let at = usize::try_from(self.below(items.len() as u64)).unwrap_or_default();
         &items[at]
     }
 
-    /// A place in a list of so many.
+    /// A random index below `len`.
     pub(crate) fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).unwrap_or_default()
     }
@@ -58,10 +58,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_stream_and_streams_differ() {
+    fn seed_and_stream_determine_the_sequence() {
         let draw = |seed, stream| {
-            let mut chance = Chance::new(seed, stream);
-            (0..8).map(|_| chance.below(1000)).collect::<Vec<_>>()
+            let mut rng = Rng::new(seed, stream);
+            (0..8).map(|_| rng.below(1000)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1, 1), draw(1, 1));
         assert_ne!(draw(1, 1), draw(1, 2));

@@ -1,0 +1,98 @@
+//! The simulator's events, and proposals in flight.
+
+use model::{
+    fleet::{Command, Reply},
+    host::{Effect, Event, ReportId},
+};
+
+use super::Spot;
+use crate::{HostNo, ServiceNo};
+
+/// An event in the simulator's queue.
+#[derive(Debug)]
+pub(crate) enum SimEvent {
+    /// An item of the scenario starts.
+    Item(usize),
+    /// An item ends.
+    ItemEnds(usize),
+    /// An event for a host machine of one run of an agent.
+    ToMachine { host: HostNo, service: ServiceNo, run: u64, event: Box<Event> },
+    /// A host machine's deadline expires.
+    Deadline { host: HostNo, service: ServiceNo, run: u64 },
+    /// A call reaches a keeper, store or balancer.
+    Call { host: HostNo, service: ServiceNo, run: u64, effect: Box<Effect> },
+    /// An agent sends a proposal.
+    SendProposal { host: HostNo, run: u64, proposal: usize },
+    /// A proposal reaches the leader.
+    ProposalArrives { proposal: usize, from: HostNo },
+    /// The reply reaches the proposer.
+    Answered { proposal: usize, run: u64 },
+    /// A host receives the committed state.
+    Learn { host: HostNo },
+    /// A host sends a status report.
+    SendSighting { host: HostNo, run: u64 },
+    /// A status report reaches the leader.
+    SightingArrives { host: HostNo },
+    /// The voters elect a leader, if they need one.
+    Elect,
+    /// A leader plans.
+    Plan { term: u64 },
+    /// A leader proposes its next planned act.
+    Propose { term: u64 },
+    /// A leader finds out that it no longer leads.
+    Deposed { term: u64 },
+    /// A process becomes healthy or unhealthy.
+    Health { spot: Spot, pid: u32, healthy: bool },
+    /// A process ends by itself.
+    Exit { spot: Spot, pid: u32 },
+    /// A keeper starts it again.
+    Restart { spot: Spot, pid: u32 },
+    /// A process exits after a stop request.
+    Gone { spot: Spot, pid: u32 },
+    /// A migration ends.
+    MigrationEnds { spot: Spot, run: u64 },
+    /// The balancer checks a target's health.
+    Check { spot: Spot },
+    /// An agent is started.
+    Start { host: HostNo },
+    RestartAgent { host: HostNo },
+    /// An operator removes the predecessor of a rebuilt host.
+    RemovePredecessor { host: HostNo },
+    /// An agent retries its enrolment.
+    RetryEnrolment { host: HostNo, run: u64 },
+    /// The cloud reports a host as terminated.
+    Evidence { host: HostNo },
+    /// Checks that a host serves again after a reboot.
+    CheckServing { host: HostNo, boot: u64 },
+    /// A client sends or retries a request.
+    ClientRequest { proposal: usize, tries: u32 },
+    /// A target is registered late.
+    LateRegistration { spot: Spot, leaves: u64 },
+    /// The operator acts on holds.
+    OperatorRound,
+}
+
+/// A proposed command and its reply.
+#[derive(Debug)]
+pub(crate) struct Proposal {
+    pub(crate) command: Command,
+    pub(crate) host: HostNo,
+    pub(crate) run: u64,
+    pub(crate) origin: Origin,
+    /// When it was first sent, by the host's clock.
+    pub(crate) began: model::Timestamp,
+    pub(crate) reply: Option<Reply>,
+    /// The revision at which it was committed.
+    pub(crate) revision: model::Revision,
+    pub(crate) done: bool,
+}
+
+/// The receiver of a proposal's reply.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Origin {
+    Machine { service: ServiceNo, id: ReportId },
+    Enrolment,
+    Job,
+    Person { push: Option<usize> },
+    Detached,
+}

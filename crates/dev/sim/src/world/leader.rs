@@ -1,0 +1,376 @@
+//! The log and its leader. This models Raft without openraft: there is one log, commits need a majority, a deposed
+//! leader may not know it yet, and proposals can be lost, delayed or committed without a reply.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use model::{
+    Revision, ServiceName, Timestamp,
+    fleet::{Act, Command, Fleet, Reply},
+    planner::{self, Sightings},
+};
+
+use super::{
+    Origin, SimEvent, Proposal, World,
+    trace::{describe_act, describe_reply},
+};
+use crate::{
+    At, HostNo,
+    coverage::{ELECTED, Group, hold_label},
+    gates::Moment,
+    invariants::Applied,
+};
+
+/// The time without a report after which a host counts as silent.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(10);
+/// The maximum delay of a late proposal.
+const MAX_DELAY_MS: u64 = 120_000;
+/// How long an agent waits for a reply before it retries.
+const REPLY_TIMEOUT_MS: u64 = 5_000;
+/// The delay before an agent tries another member.
+const RETRY_DELAY_MS: u64 = 200;
+/// The delay before a fully refused plan is retried, in milliseconds.
+const REFUSED_PAUSE: u64 = 1_000;
+
+/// An agent that considers itself the leader. Only the latest one is.
+pub(crate) struct Leader {
+    pub(crate) host: HostNo,
+    pub(crate) term: u64,
+    pub(crate) sightings: Sightings,
+    /// Its last view of the fleet, once it is deposed.
+    pub(super) frozen: Option<Arc<Fleet>>,
+    todo: VecDeque<Act>,
+    planned: bool,
+    /// It delays a refused plan. Partners plan from one state, so the plan of one can invalidate that of another.
+    is_backing_off: bool,
+    wake: Option<At>,
+    sequence: u64,
+    /// With gates: when it planned last.
+    pub(super) moment: Moment,
+    successors: planner::Successors,
+    refused: BTreeMap<ServiceName, (Revision, At)>,
+    /// The holds of its last plan.
+    pub(crate) holds: Vec<planner::Hold>,
+}
+
+impl Leader {
+    /// Whether it still leads.
+    pub(crate) fn leads(&self) -> bool {
+        self.frozen.is_none()
+    }
+
+    /// The acts that it has yet to propose.
+    pub(crate) fn todo(&self) -> impl Iterator<Item = &Act> {
+        self.todo.iter()
+    }
+
+    /// It has something to propose.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.todo.is_empty() || self.is_backing_off
+    }
+}
+
+impl World {
+    /// The host that leads.
+    pub(crate) fn leader(&self) -> Option<HostNo> {
+        self.leaders.last().filter(|leader| leader.frozen.is_none()).map(|leader| leader.host)
+    }
+
+    /// The leader, if entries can be committed now.
+    pub(crate) fn working_leader(&self) -> Option<HostNo> {
+        self.leader().filter(|leader| self.has_majority(*leader))
+    }
+
+    /// Appends to the log, and applies.
+    pub(crate) fn commit(&mut self, command: &Command) -> Reply {
+        let before = self.fleet.clone();
+        let revision = model::Revision(before.revision.0 + 1);
+        let reply = Arc::make_mut(&mut self.fleet).apply(revision, command);
+        self.committed.push(command.clone());
+        self.trace(|| format!("#{revision} {} -> {}", describe_act(&command.act), describe_reply(&reply)));
+        let after = self.fleet.clone();
+        self.coverage.entry(&before, &after, &command.act, &reply);
+        let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
+        self.record_secrets(&applied);
+        self.record_job_entry(&applied);
+        self.check_invariants(|invariants, world| invariants.applied(world, &applied));
+        self.check_gated_entry(&applied);
+        self.storage.name_backup(&before, &after);
+        let events = after.events.iter().rev().take_while(|event| event.revision == revision);
+        let endings = events.filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
+        self.rollouts += endings.count() as u64;
+        self.snapshot();
+        self.broadcast_commit();
+        reply
+    }
+
+    /// Periodically checks that the state survives a round trip through a snapshot.
+    fn snapshot(&mut self) {
+        self.since_snapshot += 1;
+        if self.since_snapshot < self.scenario.noise.snapshot {
+            return;
+        }
+        self.since_snapshot = 0;
+        let text = serde_json::to_string(&*self.fleet);
+        let read = text.and_then(|text| serde_json::from_str::<Fleet>(&text));
+        match read {
+            Ok(read) if read == *self.fleet => self.fleet = Arc::new(read),
+            Ok(_) => self.break_promise("P11", "a snapshot differs from the original state".into()),
+            Err(error) => self.break_promise("P11", format!("a snapshot cannot be read: {error}")),
+        }
+    }
+
+    pub(super) fn elect(&mut self) {
+        if self.working_leader().is_some() {
+            return;
+        }
+        let candidates: Vec<HostNo> = self.voters().into_iter().filter(|voter| self.has_majority(*voter)).collect();
+        if candidates.is_empty() {
+            return;
+        }
+        let host = *self.rng.pick(&candidates);
+        let unaware = self.rng.below(3000);
+        self.lead(host, unaware);
+    }
+
+    /// Makes this host the leader. The previous leader notices after `unaware` milliseconds.
+    pub(super) fn lead(&mut self, host: HostNo, unaware: u64) {
+        if let Some(old) = self.leaders.last_mut().filter(|old| old.frozen.is_none()) {
+            old.frozen = Some(self.fleet.clone());
+            let term = old.term;
+            if old.host == host {
+                self.leaders.pop();
+            } else {
+                self.schedule(unaware, SimEvent::Deposed { term });
+            }
+        }
+        self.terms += 1;
+        let now = self.hosts[host].clock.read(self.at);
+        self.trace(|| format!("h{host} leads"));
+        self.coverage.hit(Group::Consensus, ELECTED);
+        self.leaders.push(Leader {
+            successors: planner::Successors::default(),
+            host,
+            term: self.terms,
+            sightings: Sightings::new(SILENT_AFTER, now),
+            frozen: None,
+            todo: VecDeque::new(),
+            planned: false,
+            is_backing_off: false,
+            wake: None,
+            sequence: 0,
+            moment: Moment::default(),
+            refused: BTreeMap::new(),
+            holds: Vec::new(),
+        });
+        self.schedule(5, SimEvent::Plan { term: self.terms });
+    }
+
+    /// The leader's agent is gone.
+    pub(super) fn remove_leader(&mut self, host: HostNo) {
+        self.leaders.retain(|leader| leader.host != host);
+        self.elect_if_needed();
+    }
+
+    pub(super) fn broadcast_commit(&mut self) {
+        for host in 0..self.hosts.len() {
+            if !self.hosts[host].learning && self.hosts[host].agent.is_some() {
+                self.hosts[host].learning = true;
+                let after = self.message_latency() + self.hosts[host].lag_ms;
+                self.schedule(after, SimEvent::Learn { host });
+            }
+        }
+        if let Some(leader) =
+            self.leaders.last_mut().filter(|leader| leader.frozen.is_none() && !leader.planned)
+        {
+            leader.planned = true;
+            let term = leader.term;
+            self.schedule(1, SimEvent::Plan { term });
+        }
+    }
+
+    pub(super) fn heard(&mut self, host: HostNo) {
+        let at = self.at;
+        let name = self.hosts[host].name.clone();
+        let clock = |world: &Self, leader: HostNo| world.hosts[leader].clock.read(at);
+        let Some(leader) = self.leader() else { return };
+        self.hosts[host].heard = Some(at);
+        self.hear_clock(host);
+        let now = clock(self, leader);
+        let Some(leader) = self.leaders.last_mut() else { return };
+        let quiet =
+            !leader.sightings.heard(&name) || leader.sightings.quiet_for(&name, now) > Duration::from_secs(2);
+        leader.sightings.hear(&name, now);
+        if quiet && !leader.planned {
+            leader.planned = true;
+            let term = leader.term;
+            self.schedule(1, SimEvent::Plan { term });
+        }
+    }
+
+    pub(super) fn plan(&mut self, term: u64) {
+        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
+        let host = self.leaders[index].host;
+        if !self.is_awake(host) {
+            // A frozen leader plans when it thaws.
+            self.schedule(1000, SimEvent::Plan { term });
+            return;
+        }
+        let now = self.hosts[host].clock.read(self.at);
+        let leader = &mut self.leaders[index];
+        let fleet = leader.frozen.clone().unwrap_or_else(|| self.fleet.clone());
+        if !leader.todo.is_empty() {
+            return;
+        }
+        leader.planned = false;
+        let poll = self.poll_sources(index, &fleet);
+        self.leaders[index].sightings.observe(&fleet, now);
+        let plan = planner::plan(&fleet, &self.leaders[index].sightings, now);
+        self.check_gated_plan(index, &plan);
+        let leader = &mut self.leaders[index];
+        leader.holds = plan.holds.iter().map(|(hold, _)| hold.clone()).collect();
+        leader.successors = plan.successors;
+        let wake = plan.wake.map(|wake| self.hosts[host].clock.when(wake));
+        let at = self.at;
+        let acts = plan.acts;
+        let leader = &mut self.leaders[index];
+        let too_soon = |act: &Act| match act {
+            Act::Plan { service, planned_at, .. } => {
+                let (revision, until) = leader.refused.get(service)?;
+                (revision == planned_at && at < *until).then_some(*until)
+            }
+            _ => None,
+        };
+        let pauses: Option<At> = acts.iter().filter_map(too_soon).min();
+        leader.todo = acts.into_iter().filter(|act| too_soon(act).is_none()).collect();
+        let wake = wake.into_iter().chain(pauses).chain(poll).min();
+        let busy = !leader.todo.is_empty();
+        for number in 0..self.leaders[index].holds.len() {
+            let name = hold_label(&self.leaders[index].holds[number].why);
+            self.coverage.hit(Group::Hold, name);
+        }
+        self.leaders[index].is_backing_off = pauses.is_some() && self.scenario.sharing(0).len() > 1;
+        self.check_invariants(|invariants, world| invariants.planned(world, &world.leaders[index], &fleet));
+        if busy {
+            let after = self.message_latency();
+            self.schedule(after, SimEvent::Propose { term });
+        } else if let Some(wake) = wake {
+            let sooner = self.leaders[index].wake.is_none_or(|known| wake < known || known <= at);
+            if sooner {
+                self.leaders[index].wake = Some(wake);
+                self.schedule_at(wake.max(at + 1), SimEvent::Plan { term });
+            }
+        }
+    }
+
+    pub(super) fn propose_planned(&mut self, term: u64) {
+        let Some(index) = self.leaders.iter().position(|leader| leader.term == term) else { return };
+        let host = self.leaders[index].host;
+        let Some(act) = self.leaders[index].todo.pop_front() else { return };
+        let leads = self.leaders[index].frozen.is_none() && self.has_majority(host);
+        self.leaders[index].sequence += 1;
+        let sequence = self.leaders[index].sequence;
+        let command = Self::command(format!("{}.leader.{term}", self.hosts[host].name), sequence, act);
+        if self.gates.is_some() {
+            self.planned.insert((command.proposer.clone(), sequence), self.leaders[index].moment);
+        }
+        if leads {
+            let reply = self.commit(&command);
+            self.note_refusal(index, &command.act, &reply);
+        } else if self.rng.one_in(8) {
+            // It had reached a voter that leads now, and is committed after all.
+            let proposal = self.add_proposal(host, Origin::Detached, command);
+            let after = self.rng.below(MAX_DELAY_MS);
+            self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+        }
+        let more = self.leaders.iter().any(|leader| leader.term == term && !leader.todo.is_empty());
+        let after = self.message_latency() + 1;
+        let next = if more { SimEvent::Propose { term } } else { SimEvent::Plan { term } };
+        self.schedule(after, next);
+    }
+
+    fn note_refusal(&mut self, index: usize, act: &Act, reply: &Reply) {
+        let (Act::Plan { service, planned_at, .. }, Reply::Planned(results)) = (act, reply) else { return };
+        if results.iter().all(Result::is_err)
+            && let Some(leader) = self.leaders.get_mut(index)
+        {
+            leader.refused.insert(service.clone(), (*planned_at, self.at + REFUSED_PAUSE));
+        }
+    }
+
+    /// Registers a proposal, and returns its index.
+    pub(super) fn add_proposal(&mut self, host: HostNo, origin: Origin, command: Command) -> usize {
+        let run = self.hosts[host].runs;
+        let began = self.hosts[host].clock.read(self.at);
+        self.proposals.push(Proposal {
+            command,
+            host,
+            run,
+            origin,
+            began,
+            reply: None,
+            revision: Revision(0),
+            done: false,
+        });
+        self.proposals.len() - 1
+    }
+
+    /// Sends a proposal to the leader, and retries until it gets a reply.
+    pub(super) fn send_proposal(&mut self, host: HostNo, run: u64, proposal: usize) {
+        if self.proposals[proposal].done || self.hosts[host].runs != run || self.hosts[host].agent.is_none() {
+            return;
+        }
+        if self.hosts[host].frozen != 0 {
+            return self.schedule(500, SimEvent::SendProposal { host, run, proposal });
+        }
+        let reaches = self
+            .working_leader()
+            .is_some_and(|leader| self.is_awake(leader) && self.network.can_send(host, leader));
+        if !reaches || self.is_lost() {
+            let after = self.rng.between(RETRY_DELAY_MS, 2 * RETRY_DELAY_MS);
+            return self.schedule(after, SimEvent::SendProposal { host, run, proposal });
+        }
+        let noise = self.scenario.noise;
+        let late = !self.settling && self.rng.per_mille(noise.late);
+        let after = if late { self.rng.below(MAX_DELAY_MS) } else { self.message_latency() };
+        self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+        if !self.settling && self.rng.per_mille(noise.twice) {
+            let after = self.rng.below(MAX_DELAY_MS);
+            self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
+        }
+        let timeout = self.rng.between(REPLY_TIMEOUT_MS, REPLY_TIMEOUT_MS + RETRY_DELAY_MS);
+        self.schedule(timeout, SimEvent::SendProposal { host, run, proposal });
+    }
+
+    /// Commits a proposal that has reached the leader, and replies if the network allows it.
+    pub(super) fn receive_proposal(&mut self, proposal: usize, from: HostNo) {
+        let Some(leader) = self.working_leader() else { return };
+        if proposal < self.jobs.first_proposal {
+            return;
+        }
+        let mut command = self.proposals[proposal].command.clone();
+        if let Some(leader) = self.leaders.last() {
+            leader.successors.add_to(&mut command.act);
+        }
+        let reply = self.commit(&command);
+        let needs_no_reply = matches!(self.proposals[proposal].origin, Origin::Detached);
+        if needs_no_reply || !self.network.can_send(leader, from) || self.is_lost() {
+            return;
+        }
+        self.proposals[proposal].reply = Some(reply);
+        self.proposals[proposal].revision = self.fleet.revision;
+        let run = self.proposals[proposal].run;
+        let after = self.message_latency() + 1;
+        self.schedule(after, SimEvent::Answered { proposal, run });
+    }
+
+    /// The age of a proposal, by its host's clock.
+    pub(super) fn took(&self, proposal: usize) -> Duration {
+        let proposal = &self.proposals[proposal];
+        let now: Timestamp = self.hosts[proposal.host].clock.read(self.at);
+        now.since(proposal.began)
+    }
+}
