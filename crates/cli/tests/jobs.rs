@@ -5,6 +5,7 @@ use api::{
     fake::{FakeAgent, StreamStep},
     v1::{self, JobOutcome, run_response::Item},
 };
+use model::fleet::JobWait;
 use tokio::io::AsyncReadExt as _;
 
 use crate::support::{
@@ -158,4 +159,20 @@ async fn stop_waits_for_a_running_job() {
     assert_contains(&output, &["runs stop h1.mail-1 --service worker"]);
     agent.script().status = Some(Ok(finished(RUN, JobOutcome::Stopped)));
     assert_eq!(cli(&agent, "stop worker --reason restore --yes --wait").await.code, Some(0));
+}
+
+#[tokio::test]
+async fn refusals_give_a_way_out() {
+    let idle = || status(Default::default());
+    for (state, wait, line, expected) in [
+        (idle(), JobWait::NoHost, "run --job mail --host h9", "h9 cannot run the job mail"),
+        (idle(), JobWait::Stopped, "run --job mail", "status worker"),
+        (locked(true), JobWait::Running("h1".parse().unwrap()), "run --job mail", "runs logs h1.mail-1"),
+    ] {
+        let agent = agent_with_statuses(vec![state]).await;
+        agent.script().refusal = Some(api::refusal::refused(&wait.into()));
+        let output = cli(&agent, line).await;
+        assert_eq!(output.code, Some(5));
+        assert!(output.err.contains(expected) && output.err.contains("next:"), "{}", output.err);
+    }
 }

@@ -133,3 +133,16 @@ async fn older_agent_gets_source_instead_of_id() {
         assert!(output.err.contains(words), "{words:?} is not in {}", output.err);
     }
 }
+
+#[tokio::test]
+async fn rollback_lists_job_changes() {
+    let job = v1::JobDefinition { job: "mail".into(), service: "web".into(), ..Default::default() };
+    let mut status = fleet::status();
+    status.services[0].active = None;
+    status.services[0].completed.as_mut().unwrap().definition =
+        Some(v1::Definition { jobs: vec![job], ..Default::default() });
+    let agent = agent(None).await;
+    agent.script().status = Some(Ok(status));
+    assert_contains(&rollback(&agent, &["--dry-run"]).await, &["job mail of web: removed"]);
+    assert_contains(&rollback(&agent, &[]).await, &["job mail of web: removed"]);
+}

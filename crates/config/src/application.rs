@@ -96,11 +96,9 @@ impl Application {
     /// Whether a file opts in. Release 0.3.0 ignored unknown keys, so any other file keeps its meaning.
     #[must_use]
     pub fn is_defined_in(document: &Table) -> bool {
-        let entries =
-            |key: &str| document.get(key).and_then(Value::as_table).into_iter().flat_map(Table::values);
+        let services = document.get("service").and_then(Value::as_table);
         document.get("version") == Some(&Value::Integer(1))
-            && (entries("service").any(Value::is_table)
-                || entries("job").any(|job| job.get("schedule").is_some()))
+            && services.is_some_and(|it| it.values().any(Value::is_table))
     }
 
     /// Reads `document`, which was parsed from `text`.

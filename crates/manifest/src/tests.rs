@@ -178,8 +178,8 @@ fn job_without_a_service_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let root = directory.path();
     fs::write(root.join(FILE), format!("version = 1\n{JOB}[environment.prod]")).unwrap();
-    assert!(definition_of(root, None).unwrap_err().problem.starts_with("line 2: job.cleanup: a job runs as"));
-    assert!(likely_mistakes(root, None, None).is_empty());
+    assert!(definition_of(root, None).unwrap().is_none());
+    assert!(likely_mistakes(root, None, None)[0].contains("job is ignored"));
 
     fs::write(root.join(FILE), JOB).unwrap();
     assert!(likely_mistakes(root, None, None)[0].contains("job is ignored"));

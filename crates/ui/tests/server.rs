@@ -420,3 +420,20 @@ async fn failed_job_shows_its_next_time_and_output_command() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn overview_shows_failed_and_stalled_jobs() {
+    let last = v1::JobResult { outcome: v1::JobOutcome::Failed.into(), ..Default::default() };
+    let jobs = vec![
+        v1::JobStatus { job: "mail".into(), last: Some(last), ..Default::default() },
+        v1::JobStatus { job: "sync".into(), stalled: true, ..Default::default() },
+        v1::JobStatus { job: "new".into(), ..Default::default() },
+    ];
+    let completed = Some(v1::Release { id: "dir-1111".into(), ..Default::default() });
+    with_service(v1::ServiceStatus { jobs, completed, ..Default::default() }, async |site| {
+        let page = site.wait_for("", "Job mail failed").await;
+        assert!(page.contains("Job sync cannot start"), "{page}");
+        assert!(page.contains("2 jobs need action"), "{page}");
+    })
+    .await;
+}

@@ -29,12 +29,13 @@ pub(super) fn list(
         let outlook = view.and_then(|view| view.jobs.get(&(name.clone(), job.clone())));
         let wait = outlook.and_then(|it| it.wait.as_ref()).filter(|_| record.lock.is_none());
         let overdue = record.lock.as_ref().and_then(|run| overdue_lock(run, name, clock::wall()));
+        let lock = record.lock.as_ref().map(v1::JobLock::from);
         v1::JobStatus {
             job: job.to_string(),
             schedule: defined.map(|it| it.schedule.cron.clone()).unwrap_or_default(),
             zone: defined.map(|it| it.schedule.zone.clone()).unwrap_or_default(),
-            lock: record.lock.as_ref().map(Into::into),
-            last: record.last.clone().map(Into::into),
+            last: record.last.clone().map(v1::JobResult::from).filter(|last| has_ended(last, lock.as_ref())),
+            lock,
             last_success_ms: record.last_success.map(|at| at.0),
             last_skipped_ms: record.last_skipped.map(|at| at.0),
             next_ms: outlook.and_then(|it| it.next).map(|at| at.0),
@@ -46,6 +47,11 @@ pub(super) fn list(
     let locked = service.jobs.iter().filter(|(_, record)| record.lock.is_some()).map(|(job, _)| job);
     let jobs: BTreeSet<_> = fleet.defined_jobs(name).map(|job| &job.name).chain(locked).collect();
     jobs.into_iter().map(describe).collect()
+}
+
+/// A recovery records a run's result as unknown, but its host may then restore the lock.
+fn has_ended(last: &v1::JobResult, lock: Option<&v1::JobLock>) -> bool {
+    lock.is_none_or(|lock| lock.run != last.run)
 }
 
 /// Describes a lock that has outlasted the job's timeout, for example because its host cannot read the run's record.
@@ -87,6 +93,15 @@ pub(crate) fn preview(fleet: &Fleet, name: &ServiceName, release: &Release) -> V
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn run_with_a_restored_lock_has_not_ended() {
+        let last = v1::JobResult { run: "h1.mail-1".into(), ..Default::default() };
+        let lock = |run: &str| v1::JobLock { run: run.into(), ..Default::default() };
+        assert!(!has_ended(&last, Some(&lock("h1.mail-1"))));
+        assert!(has_ended(&last, Some(&lock("h1.mail-2"))));
+        assert!(has_ended(&last, None));
+    }
 
     #[test]
     fn only_unintended_waits_stall_a_job() {

@@ -90,6 +90,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             check_quorum(&snapshot.status, &format!("roll back {}", services[0]))?;
         }
         let mut plans = plans?;
+        snapshot.add_job_changes(&mut plans);
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine) {
             plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
             return snapshot.check_unchanged(&plans, if_down);
@@ -183,6 +184,14 @@ impl Snapshot {
             services.push((name.clone(), context.client.history(name, 0).await?));
         }
         Ok(Self { status, services })
+    }
+
+    fn add_job_changes(&self, plans: &mut [RevertPlan]) {
+        for plan in plans.iter_mut().filter(|plan| plan.action() != RevertAction::Nothing) {
+            if let (Some(to), Some(service)) = (&plan.to, self.status.service(&plan.service)) {
+                plan.text.extend(to.job_changes(service.completed.as_ref(), &plan.service));
+            }
+        }
     }
 
     /// The result of a rollback that starts no rollout.

@@ -44,10 +44,8 @@ fn job(name: &str, line: u32, mut section: Section<'_>, services: &[ServiceName]
     if let Err(invalid) = &name {
         sink.at(section.location(), format!("the name {}", invalid.problem));
     }
-    let Some(first) = services.first() else {
-        sink.at(section.location(), "a job runs as one of this file's services; add a [service.NAME] table");
-        return None;
-    };
+    // The list is empty only if all service names are invalid, which is already reported.
+    let first = services.first()?;
     let command = section.read("command", defined_command).required(sink);
     let cron = section.read("schedule", |value| checked(value, check_cron)).required(sink);
     let zone = section.read("zone", |value| checked(value, check_zone)).or("UTC".into());

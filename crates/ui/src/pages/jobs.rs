@@ -28,6 +28,13 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
+/// Describes a job that is stalled, or whose last run failed.
+pub(super) fn problem(job: &JobStatus) -> Option<String> {
+    let verb =
+        if job.stalled { "cannot start" } else { job.last.as_ref().filter(|last| last.is_failure())?.verb() };
+    Some(format!("Job {} {verb}", job.job))
+}
+
 fn state(job: &JobStatus) -> (Tone, &'static str) {
     match (&job.lock, &job.last) {
         (Some(lock), _) => (Tone::Busy, lock.activity()),

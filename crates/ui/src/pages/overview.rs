@@ -10,7 +10,7 @@ use api::{
 use maud::{Markup, html};
 
 use super::{
-    Page, activity, advice, hosts, rollout, steps,
+    Page, activity, advice, hosts, jobs, rollout, steps,
     widgets::{self, Tone, badge, count, headline},
 };
 use crate::route::Route;
@@ -42,7 +42,10 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     let snapshot = page.snapshot;
     let state = snapshot.state();
     let affected: Vec<_> = services.iter().filter(|it| snapshot.state_of(it) == state).collect();
+    let failing_jobs = services.iter().flat_map(|it| &it.jobs).filter_map(jobs::problem).count();
+    let only_jobs_fail = state == State::Ok && failing_jobs > 0;
     let title = match (state, &affected[..]) {
+        _ if only_jobs_fail => headline(&count(failing_jobs, "job"), State::NeedsPerson, failing_jobs > 1),
         (State::Unknown, _) => headline("the fleet", state, false),
         (_, []) => "No services yet".to_owned(),
         (State::Ok, all) if all.len() == services.len() => headline("All services", state, true),
@@ -52,7 +55,8 @@ fn hero(page: &Page<'_>, services: &[&ServiceStatus]) -> Markup {
     let hosts: BTreeSet<_> = services.iter().flat_map(|it| &it.hosts).map(|it| &it.host).collect();
     let summary =
         html! { (count(snapshot.status.services.len(), "service")) " on " (count(hosts.len(), "host")) };
-    widgets::hero(widgets::state(state).0, &title, &summary)
+    let tone = if only_jobs_fail { Tone::Warn } else { widgets::state(state).0 };
+    widgets::hero(tone, &title, &summary)
 }
 
 fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
@@ -60,7 +64,10 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     html! {
         tr id={ "service-" (name) } {
             th scope="row" { a href=(page.link(Route::Service(name))) { (name) } }
-            td { (badge(widgets::state(snapshot.state_of(service)))) }
+            td {
+                (badge(widgets::state(snapshot.state_of(service))))
+                @for problem in service.jobs.iter().filter_map(jobs::problem) { p.small { (problem) } }
+            }
             td { (hosts::meter(service)) p.small.muted { (hosts::capacity(service)) } }
             td {
                 (widgets::release(service.completed.as_ref(), name))

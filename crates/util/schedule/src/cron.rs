@@ -12,6 +12,9 @@ use model::{definition::Schedule, planner::jobs::DueTimes, time::WallTime};
 
 const NICKNAMES: [&str; 7] =
     ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
+/// Each field's name, first value and last value. Sunday counts once, although it can also be written as 7.
+const FIELDS: [(&str, u32, u32); 5] =
+    [("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 6)];
 
 /// Why a schedule is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,6 +28,10 @@ pub enum CronError {
         "is not valid cron syntax ({0}); the fields are minute 0-59, hour 0-23, day 1-31, month 1-12 and weekday 0-7"
     )]
     Syntax(String),
+    #[error("has a step that exceeds the {field} field's range; use at most {max}, or list the times")]
+    Step { field: &'static str, max: u32 },
+    #[error("has a range that runs backwards; to wrap around, write {0}")]
+    Backwards(String),
     #[error(
         "restricts both the day and the weekday, which is ambiguous; set one to *, and write MON#1 for a month's first Monday"
     )]
@@ -39,8 +46,32 @@ pub enum CronError {
 
 /// Checks a cron expression. It names no year, so the result does not depend on the clock.
 pub fn check_cron(text: &str) -> Result<(), CronError> {
+    let cron = parse(text);
+    if !matches!(cron, Err(CronError::Fields)) {
+        check_ranges(text)?;
+    }
     let start = Timestamp::UNIX_EPOCH.to_zoned_datetime(TimeZone::UTC);
-    parse(text)?.find_next_occurrence(&start, true).map(drop).map_err(|_| CronError::Never)
+    cron?.find_next_occurrence(&start, true).map(drop).map_err(|_| CronError::Never)
+}
+
+/// Croner treats an oversized step as once per range, and gives no advice for a backward range.
+fn check_ranges(text: &str) -> Result<(), CronError> {
+    for (items, (field, first, last)) in text.split_whitespace().zip(FIELDS) {
+        let max = last - first + 1;
+        let value = |text: &str| text.parse::<u32>().ok().filter(|it| (first..=last).contains(it));
+        for item in items.split(',') {
+            if item.split_once('/').is_some_and(|(_, step)| step.parse::<u32>().is_ok_and(|step| step > max))
+            {
+                return Err(CronError::Step { field, max });
+            }
+            if let Some((from, to)) = item.split_once('-').and_then(|(from, to)| value(from).zip(value(to)))
+                && from > to
+            {
+                return Err(CronError::Backwards(format!("{from}-{last},{first}-{to}")));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks the name of a time zone.

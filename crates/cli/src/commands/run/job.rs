@@ -8,7 +8,7 @@ use api::{
 };
 use model::{
     JobName, ServiceName,
-    fleet::{LEVEL_5, Operator},
+    fleet::{JobWait, LEVEL_5, Operator},
 };
 use provision::join;
 use tokio::time::{Instant, sleep, timeout};
@@ -40,12 +40,46 @@ pub(super) async fn run(context: &mut Context, job: &JobName, args: &Run) -> Res
         host: args.host.as_ref().map(ToString::to_string),
     };
     let interrupted = scratch::interrupted();
-    let id = context.client.run_job(request).await?;
+    let id = match context.client.run_job(request).await.map_err(Failure::from) {
+        Err(failure) if failure.exit == Exit::Rejected && failure.next.is_none() => {
+            return Err(explain_refusal(&context.client, &service, job, args, &failure.text).await);
+        }
+        result => result?,
+    };
     let run = GrantedRun { client: context.client.clone(), service, job, id };
     tokio::select! {
         result = run.attend(context, args.detach) => result,
         () = interrupted => Err(run.left(Exit::Interrupted, "interrupted; the job keeps running")),
     }
+}
+
+/// The fleet refuses with a text only, whose wording is fixed by the fleet level.
+async fn explain_refusal(
+    client: &Client,
+    service: &ServiceName,
+    job: &JobName,
+    args: &Run,
+    text: &str,
+) -> Failure {
+    if let Some(host) = &args.host
+        && text.contains(&JobWait::NoHost.to_string())
+    {
+        let text = format!(
+            "{host} cannot run the job {job}: it is not a host of {service}, is out of service, \
+             lacks the release, or has jobs = false"
+        );
+        let next = format!("omit --host, or choose another host from `deployinator status {service}`");
+        return Failure::new(Exit::Rejected, text, Some(&next));
+    }
+    let status = client.status(Some(service)).await.ok();
+    let lock = status.as_ref().and_then(|it| it.service(service.as_str())?.job(job.as_str())?.lock.as_ref());
+    let next = match lock.filter(|lock| lock.started) {
+        Some(lock) => {
+            format!("follow it: `deployinator runs logs {} --service {service} --follow`", lock.run)
+        }
+        None => format!("see what the job waits for: `deployinator status {service}`"),
+    };
+    Failure::new(Exit::Rejected, text, Some(&next))
 }
 
 async fn find_service(context: &Context, job: &JobName, args: &Run) -> Result<ServiceName, Failure> {

@@ -109,12 +109,24 @@ fn bad_schedules_are_refused() {
     for text in ["", "daily", "@reboot", "* * * *", "0 17 3 * * *"] {
         assert_eq!(check_cron(text), Err(CronError::Fields), "{text}");
     }
-    for text in
-        ["60 * * * *", "0 24 * * *", "*/0 * * * *", "5-1 * * * *", "0 0 0 * *", "0 0 * * é", ", * * * *"]
-    {
+    for text in ["60 * * * *", "0 24 * * *", "*/0 * * * *", "0 0 0 * *", "0 0 * * é", ", * * * *"] {
         assert!(matches!(check_cron(text), Err(CronError::Syntax(_))), "{text}");
     }
     assert_eq!(check_cron("0 0 1-7 * MON"), Err(CronError::BothDays));
     assert_eq!(check_cron("0 0 30 2 *"), Err(CronError::Never));
     assert!(check_zone("localtime").is_err());
+}
+
+#[test]
+fn oversized_step_is_refused() {
+    assert_eq!(check_cron("*/90 * * * *"), Err(CronError::Step { field: "minute", max: 60 }));
+    assert_eq!(check_cron("0 1,2-23/25 * * *"), Err(CronError::Step { field: "hour", max: 24 }));
+    assert_eq!(check_cron("*/60 */24 * * *"), Ok(()));
+}
+
+#[test]
+fn backward_range_suggests_two_ranges() {
+    assert_eq!(check_cron("5-1 * * * *"), Err(CronError::Backwards("5-59,0-1".into())));
+    assert_eq!(check_cron("0 22-2 * * *"), Err(CronError::Backwards("22-23,0-2".into())));
+    assert_eq!(check_cron("0 22-23,0-2 * * *"), Ok(()));
 }
