@@ -430,7 +430,8 @@ async fn overview_shows_failed_and_stalled_jobs() {
         v1::JobStatus { job: "new".into(), ..Default::default() },
     ];
     let completed = Some(v1::Release { id: "dir-1111".into(), ..Default::default() });
-    with_service(v1::ServiceStatus { jobs, completed, ..Default::default() }, async |site| {
+    let hosts = vec![v1::HostStatus { availability: v1::Availability::In.into(), ..Default::default() }];
+    with_service(v1::ServiceStatus { jobs, completed, hosts, ..Default::default() }, async |site| {
         let page = site.wait_for("", "Job mail failed").await;
         assert!(page.contains("Job sync cannot start"), "{page}");
         assert!(page.contains("2 jobs need action"), "{page}");
