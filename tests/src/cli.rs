@@ -28,16 +28,16 @@ pub async fn run_cli_with(
     command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("USER", "ann");
     command.args(arguments.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
-    let output = output.with_context(|| format!("waited until `{arguments}` ended"))??;
+    let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
     let text =
         format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    Ok((output.status.code().context("an exit code")?, text))
+    Ok((output.status.code().context("missing exit code")?, text))
 }
 
 /// Like [`run_cli`], but requires exit code 0.
 pub async fn run_ok(fixture: &TestFleet, at: &[usize], arguments: &str) -> Result<String> {
     let (code, text) = run_cli(fixture, at, arguments).await?;
-    ensure!(code == 0, "`{arguments}` ended with {code}: {text}");
+    ensure!(code == 0, "`{arguments}` exited with {code}: {text}");
     Ok(text)
 }
 
@@ -58,10 +58,10 @@ pub async fn expect_exit(
 }
 
 /// Repeats a command at the first agent until its output has these words.
-pub async fn wait_for_output(fixture: &TestFleet, arguments: &str, words: &str) -> Result<String> {
+pub async fn wait_for_output(fixture: &TestFleet, arguments: &str, needle: &str) -> Result<String> {
     let output = async || run_cli(fixture, &[0], arguments).await.ok().map(|(_, output)| output);
-    poll_until(&format!("`{arguments}` says {words:?}"), async || {
-        output().await.filter(|output| output.contains(words))
+    poll_until(&format!("`{arguments}` says {needle:?}"), async || {
+        output().await.filter(|output| output.contains(needle))
     })
     .await
 }

@@ -59,7 +59,7 @@ impl AgentCommand {
         command.arg(verb).arg("--config").arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
         let result = timeout(WAIT_TIMEOUT, command.output())
             .await
-            .with_context(|| format!("waited {WAIT_TIMEOUT:?} until the agent ended by itself"))?
+            .with_context(|| format!("waited {WAIT_TIMEOUT:?} until the agent exited"))?
             .context("run the agent")?;
         let output =
             String::from_utf8_lossy(&result.stderr).into_owned() + &String::from_utf8_lossy(&result.stdout);

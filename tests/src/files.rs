@@ -69,7 +69,7 @@ impl Files {
     }
 
     async fn listen(scheme: &'static str, address: SocketAddr) -> Result<(Self, TcpListener)> {
-        let listener = TcpListener::bind(address).await.context("listen as a web server")?;
+        let listener = TcpListener::bind(address).await.context("bind the web server")?;
         let address = listener.local_addr()?;
         Ok((Self { scheme, address, inner: Arc::default() }, listener))
     }
@@ -82,7 +82,7 @@ impl Files {
 
     /// Serves a file under its own name. Returns its URL.
     pub fn put(&self, file: &Path) -> Result<String> {
-        let name = file.file_name().and_then(|name| name.to_str()).context("the name of a file")?;
+        let name = file.file_name().and_then(|name| name.to_str()).context("missing name of a file")?;
         let content = fs::read(file).with_context(|| format!("read {}", file.display()))?;
         self.with(|inner| inner.files.insert(format!("/releases/{name}"), content));
         Ok(format!("{}/releases/{name}", self.url()))

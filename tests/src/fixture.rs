@@ -11,7 +11,7 @@ use api::v1;
 use demo::{
     cloud::Cloud,
     failure::missed_deadline,
-    fleet::{Fleet, Programs, SERVICE, FleetOptions},
+    fleet::{Fleet, FleetOptions, Programs, SERVICE},
     load::{Load, LoadOptions},
     releases::{self, Recipe},
     scratch::ScratchDir,
@@ -114,7 +114,8 @@ impl TestFleet {
         fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         let url = balancer.as_ref().map(Server::admin_url);
-        let shape = FleetOptions { hosts, balancer: url, service: service.to_owned(), ..FleetOptions::default() };
+        let shape =
+            FleetOptions { hosts, balancer: url, service: service.to_owned(), ..FleetOptions::default() };
         Self::from_shape(shape, balancer, extra, fleet)
     }
 
@@ -126,7 +127,7 @@ impl TestFleet {
     ) -> Result<Self> {
         orphans::adopt_and_clean_up_when_interrupted();
         let dir =
-            tempfile::Builder::new().prefix("deployinator-test-").tempdir().context("make a directory")?;
+            tempfile::Builder::new().prefix("deployinator-test-").tempdir().context("create a directory")?;
         let programs = Programs::find()?;
         let shape = FleetOptions { extra: format!("{TIMERS}{extra}"), ..shape };
         let fleet = fleet(dir.path(), &shape, programs.clone())?;
@@ -195,7 +196,7 @@ impl TestFleet {
     /// Pushes through the first agent that runs.
     pub async fn push(&self, source: &str, policy: v1::Policy) -> Result<v1::PushResponse> {
         let number =
-            self.fleet.agents.iter().position(demo::fleet::Agent::runs).context("an agent that runs")?;
+            self.fleet.agents.iter().position(demo::fleet::Agent::runs).context("no agent is running")?;
         Ok(self.push_at(number, source, Some(policy)).await??)
     }
 
@@ -267,7 +268,7 @@ impl TestFleet {
             views::web(status).is_some_and(|web| web.hosts.iter().all(|host| host.pid.is_some()))
         };
         let status = self.fleet.wait_for("every host has reported its pid", WAIT_TIMEOUT, all).await?;
-        let web = views::web(&status).context("the service")?;
+        let web = views::web(&status).context("missing service")?;
         Ok(web.hosts.iter().filter_map(|host| Some((host.host.clone(), host.pid?))).collect())
     }
 
@@ -297,7 +298,7 @@ impl TestFleet {
 
     /// Starts sending requests through the balancer.
     pub fn load(&self) -> Result<Load> {
-        let balancer = self.balancer.as_ref().context("a balancer")?;
+        let balancer = self.balancer.as_ref().context("missing balancer")?;
         let options = LoadOptions::new(balancer.data_address());
         let options = LoadOptions { long_ms: 100..=600, think: THINK_TIME, ..options };
         Ok(Load::start_for_test(options))
@@ -326,7 +327,7 @@ impl TestFleet {
 
     /// The number of a host that is none of these.
     pub fn other_than(&self, numbers: &[usize]) -> Result<usize> {
-        (0..self.fleet.agents.len()).find(|number| !numbers.contains(number)).context("another host")
+        (0..self.fleet.agents.len()).find(|number| !numbers.contains(number)).context("no other host")
     }
 }
 

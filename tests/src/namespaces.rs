@@ -34,7 +34,7 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(body: impl FnOnce()
     let mut child = tokio::process::Command::from(command);
     let status =
         child.kill_on_drop(true).status().await.context("start this test in a namespace of its own")?;
-    ensure!(status.success(), "in its own namespace the test ended with {status}");
+    ensure!(status.success(), "in its own namespace the test exited with {status}");
     Ok(())
 }
 

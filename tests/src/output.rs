@@ -27,7 +27,7 @@ impl Output {
         command.args(arguments).args(["--output", "json"]).stdin(Stdio::null());
         command.stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("run deployinator")?;
-        let out = child.stdout.take().context("its output")?;
+        let out = child.stdout.take().context("missing stdout")?;
         Ok(Self { _child: child, lines: BufReader::new(out).lines(), seen: Vec::new() })
     }
 

@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The keeper of the service on an agent's host.
 pub fn keeper_of(agent: &Agent) -> Result<Pid> {
     let keeper = |pid: &Pid| is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);
-    reaper::descendants().into_iter().find(keeper).with_context(|| format!("a keeper on {}", agent.host))
+    reaper::descendants().into_iter().find(keeper).with_context(|| format!("missing keeper on {}", agent.host))
 }
 
 fn is_keeper(pid: Pid) -> bool {
@@ -19,7 +19,7 @@ fn is_keeper(pid: Pid) -> bool {
 
 /// The pid of the service on an agent's host, from `/proc`.
 pub fn service_pid(agent: &Agent) -> Result<u32> {
-    service_pids(agent).first().copied().with_context(|| format!("a service on {}", agent.host))
+    service_pids(agent).first().copied().with_context(|| format!("missing service on {}", agent.host))
 }
 
 /// All pids of the service on an agent's host, from `/proc`.
@@ -40,7 +40,7 @@ pub fn signal(pid: Pid, signal: Signal) -> Result<()> {
 /// Memory that a process has in use, in MiB.
 pub fn memory_mib(pid: Pid) -> Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("a size in memory")?;
-    let kib = line.split_whitespace().next().context("a number")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("missing memory size")?;
+    let kib = line.split_whitespace().next().context("expected a number")?;
     Ok(kib.parse::<u64>()? / 1024)
 }

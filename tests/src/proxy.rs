@@ -52,7 +52,7 @@ impl Network {
             fleet.agents.iter().enumerate().map(|(number, agent)| (agent.address.ip(), number)).collect();
         for (to, agent) in fleet.agents.iter().enumerate() {
             let listener = TcpListener::bind(agent.advertised).await;
-            let listener = listener.with_context(|| format!("a proxy at {}", agent.advertised))?;
+            let listener = listener.with_context(|| format!("start a proxy at {}", agent.advertised))?;
             tokio::spawn(network.clone().accept(listener, agent.address, to, numbers.clone()));
         }
         Ok(network)

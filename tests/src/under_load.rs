@@ -36,7 +36,7 @@ pub struct RolloutUnderLoad {
 impl RolloutUnderLoad {
     /// Pushes a release to a fleet that serves another one.
     pub async fn push(fixture: &mut TestFleet, recipe: Recipe, policy: v1::Policy) -> Result<Self> {
-        let before = fixture.answers().await?.pop().context("a host")?;
+        let before = fixture.answers().await?.pop().context("missing host")?;
         let pids = fixture.pids().await?;
         let load = fixture.load()?;
         let source = fixture.release(&recipe)?;
@@ -47,7 +47,7 @@ impl RolloutUnderLoad {
 
     /// The release that was pushed.
     pub fn release(&self) -> Result<String> {
-        Ok(self.push.release.as_ref().context("a release")?.id.clone())
+        Ok(self.push.release.as_ref().context("missing release")?.id.clone())
     }
 
     /// Waits for the rollout to end. Checks that all hosts run the new release, or the old one with the new one
@@ -65,13 +65,13 @@ impl RolloutUnderLoad {
             Some(Bad::Migrate) => (v1::Outcome::FailedInMigration, 1),
             Some(Bad::Health | Bad::Exit) => (v1::Outcome::RolledBack, 1),
         };
-        ensure!((ended.outcome(), ended.exit_code) == expected, "not {expected:?} but {ended:#?}{seen}");
+        ensure!((ended.outcome(), ended.exit_code) == expected, "expected {expected:?}, got {ended:#?}{seen}");
         let pushed = self.release()?;
         let last = if self.recipe.bad.is_some() { self.before.clone() } else { pushed.clone() };
         let status = fixture.all_on(&last).await?;
         let answers: BTreeSet<String> = fixture.answers().await?.into_iter().collect();
-        ensure!(answers == BTreeSet::from([last.clone()]), "not all serve {last}: {answers:?}");
-        let web = views::web(&status).context("the service")?;
+        ensure!(answers == BTreeSet::from([last.clone()]), "all hosts should serve {last}: {answers:?}");
+        let web = views::web(&status).context("missing service")?;
         let quarantined = web.quarantine.iter().any(|entry| entry.release == pushed);
         ensure!(quarantined == self.recipe.bad.is_some(), "quarantined: {quarantined}; {status:#?}");
         let runs = fixture.migrations_of(&self.recipe.name);
@@ -88,14 +88,14 @@ impl RolloutUnderLoad {
     async fn resolve_migration(&self, fixture: &mut TestFleet) -> Result<()> {
         let status = fixture.fleet.status().await?;
         let release = self.release()?;
-        let web = views::web(&status).context("the service")?;
+        let web = views::web(&status).context("missing service")?;
         let unknown = |migration: &&v1::Migration| {
             migration.release == release
                 && migration.state.as_ref().is_some_and(|state| state.word() == v1::MigrationWord::Unknown)
         };
         ensure!(
             web.migrations.iter().any(|migration| unknown(&migration)),
-            "halted over something else: {status:#?}"
+            "halted for an unexpected reason: {status:#?}"
         );
         let failed = self.recipe.bad == Some(Bad::Migrate);
         let verdict = if failed { v1::Verdict::Failed } else { v1::Verdict::Succeeded };
@@ -105,7 +105,7 @@ impl RolloutUnderLoad {
             verdict: verdict.into(),
             by: by("looked at the database"),
         };
-        let number = fixture.fleet.agents.iter().position(Agent::runs).context("an agent that runs")?;
+        let number = fixture.fleet.agents.iter().position(Agent::runs).context("no agent is running")?;
         client(fixture.fleet.agents[number].address).await?.resolve_migration(request).await?;
         Ok(())
     }

@@ -18,9 +18,9 @@ pub(crate) async fn health_calls(cloud: &Cloud) -> Result<BTreeMap<String, u64>>
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_poll_health_only_without_a_leader() -> Result<()> {
     let (cloud, mut fixture, _) = serving().await?;
-    let leader = fixture.fleet.status().await?.leader.context("a leader")?;
+    let leader = fixture.fleet.status().await?.leader.context("missing leader")?;
     cloud.control.reset_calls().await?;
-    let calls = poll_until("the leader to have asked three times", async || {
+    let calls = poll_until("the leader to poll three times", async || {
         health_calls(&cloud).await.ok().filter(|calls| calls.get(&leader).is_some_and(|calls| *calls >= 3))
     })
     .await?;
@@ -28,13 +28,13 @@ async fn followers_poll_health_only_without_a_leader() -> Result<()> {
     let mut others = calls.iter().filter(|(host, _)| **host != leader);
     assert!(others.all(|(_, calls)| *calls <= 1), "{leader} leads: {calls:?}");
 
-    let alone = fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("a follower")?;
+    let alone = fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("missing follower")?;
     for number in (0..3).filter(|number| *number != alone) {
         fixture.fleet.kill(number)?;
     }
     let host = fixture.fleet.agents[alone].host.clone();
     let before = health_calls(&cloud).await?.get(&host).copied().unwrap_or_default();
-    poll_until("a host without a leader to ask for itself", async || {
+    poll_until("a leaderless host to poll target health", async || {
         let now = health_calls(&cloud).await.ok()?.get(&host).copied().unwrap_or_default();
         (before < now).then_some(())
     })

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use demo::cloud::{Cloud, quick};
 use fakeaws::{Fault, FaultKind};
-use tests::{TestFleet, packed, policy, run_cli, poll_until};
+use tests::{TestFleet, packed, policy, poll_until, run_cli};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_archive_deploys_despite_a_truncated_response() -> Result<()> {
@@ -15,7 +15,7 @@ async fn s3_archive_deploys_despite_a_truncated_response() -> Result<()> {
     fixture.fleet.formed().await?;
     let (root, archive) = packed(&fixture, "release-1").await?;
     fs::remove_dir_all(root)?;
-    let name = archive.file_name().and_then(|name| name.to_str()).context("a file name")?;
+    let name = archive.file_name().and_then(|name| name.to_str()).context("missing file name")?;
     let address = format!("s3://releases/web/{name}");
 
     let (code, output) = run_cli(&fixture, &[0], &format!("push {address} --service web")).await?;
@@ -27,10 +27,11 @@ async fn s3_archive_deploys_despite_a_truncated_response() -> Result<()> {
 
     cloud.control.add_fault(&Fault::of("s3:GetObject", FaultKind::CutAnswer).calls(1)).await?;
     // A response that is cut off before its first byte fails the push, so retry.
-    let push = poll_until("the bucket to answer", async || fixture.push(&address, policy()).await.ok()).await?;
+    let push =
+        poll_until("the bucket to answer", async || fixture.push(&address, policy()).await.ok()).await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     ensure!(cloud.control.faults().await?.is_empty(), "some faults were not triggered");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use demo::fleet::Agent;
 use fakeaws::{Fault, FaultKind};
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT};
 use tokio::{process::Command, time::timeout};
 
 use super::keys::AwsFixture;
@@ -16,20 +16,20 @@ async fn check(fixture: &TestFleet, agent: &Agent) -> Result<(i32, Vec<String>)>
     command.envs(agent.environment.iter().cloned()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT, command.output()).await??;
     let lines = String::from_utf8(output.stdout)?.lines().map(str::to_owned).collect();
-    Ok((output.status.code().context("an exit code")?, lines))
+    Ok((output.status.code().context("missing exit code")?, lines))
 }
 
 /// Checks that only this step fails, and that its line has these words.
-async fn assert_fails(fixture: &TestFleet, step: &str, words: &str) -> Result<()> {
+async fn assert_fails(fixture: &TestFleet, step: &str, expected: &str) -> Result<()> {
     let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     let failed: Vec<_> = lines.iter().filter(|line| !line.starts_with("ok: ")).collect();
     assert_eq!((code, failed.len()), (69, 1), "{lines:#?}");
-    assert!(failed[0].starts_with(&format!("failed: {step}: ")) && failed[0].contains(words), "{lines:#?}");
+    assert!(failed[0].starts_with(&format!("failed: {step}: ")) && failed[0].contains(expected), "{lines:#?}");
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn check_connect_names_the_failing_step() -> Result<()> {
+async fn check_connect_reports_the_failing_step() -> Result<()> {
     let mut setup = AwsFixture::by_aws(3).await?;
     let cloud = &setup.cloud;
     let fixture = &mut setup.fixture;

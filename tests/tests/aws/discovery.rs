@@ -51,7 +51,7 @@ async fn saved_fleet_follows_its_tag_to_a_new_host() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_discovery_names_its_cause() -> Result<()> {
+async fn failed_discovery_reports_its_cause() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
     let fixture = TestFleet::in_cloud(1, &cloud, "").await?;
     let user = signed_in(&cloud).await?;

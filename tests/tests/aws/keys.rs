@@ -12,7 +12,7 @@ use demo::{
 };
 use fakeaws::{Act, Fault, FaultKind, NewKey};
 use oidc::fake::Issuer;
-use tests::{TestFleet, expect_exit, run_cli_with, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_cli_with};
 
 const ACCOUNT: &str = "123456789012";
 
@@ -81,8 +81,8 @@ impl AwsFixture {
         let agent = &self.fixture.fleet.agents[number];
         let tls = tls.replace("FOLDER", &agent.config.with_extension("tls").display().to_string());
         let text = fs::read_to_string(&agent.config)?;
-        let (before, rest) = text.split_once("[transport]").context("the section")?;
-        let after = &rest[rest.find("[people").context("the next one")?..];
+        let (before, rest) = text.split_once("[transport]").context("missing section")?;
+        let after = &rest[rest.find("[people").context("missing next section")?..];
         fs::write(&agent.config, format!("{before}[transport]\ntls = {tls}\n{after}"))?;
         self.fixture.fleet.start(number)
     }
@@ -134,8 +134,10 @@ impl AwsFixture {
             let running = self.fixture.fleet.agents.iter().filter(|agent| agent.runs());
             running.map(|agent| fs::read_to_string(agent.state.join("tls/keys.json")))
         };
-        poll_until("the key is revoked", async || keyrings().flatten().all(|keyring| !keyring.contains(key)).then_some(()))
-            .await
+        poll_until("the key is revoked", async || {
+            keyrings().flatten().all(|keyring| !keyring.contains(key)).then_some(())
+        })
+        .await
     }
 
     async fn sts_calls(&self) -> Result<u64> {
@@ -165,7 +167,7 @@ async fn key_renewal_and_certificates_work_without_sts() -> Result<()> {
     expect_exit(&setup.fixture, &impostor, 1, "whoami", (5, "its session is named")).await?;
     let calls = setup.sts_calls().await?;
     expect_exit(&setup.fixture, &setup.admin, 0, "status", (0, "rollout slots")).await?;
-    assert_eq!(setup.sts_calls().await?, calls, "a known key costs no call");
+    assert_eq!(setup.sts_calls().await?, calls, "a known key should need no STS call");
 
     setup.cloud.control.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await?;
     let mut old = Vec::new();
@@ -232,7 +234,8 @@ async fn second_key_needs_removal_and_restore_drops_keys() -> Result<()> {
     (0..3).try_for_each(|number| setup.fixture.fleet.lose(number))?;
     setup.fixture.fleet.start_all()?;
     setup.wait_for_hosts(0, 3).await?;
-    let all = setup.fixture.fleet.agents.iter().map(|agent| agent.host.as_str()).collect::<Vec<_>>().join(" ");
+    let all =
+        setup.fixture.fleet.agents.iter().map(|agent| agent.host.as_str()).collect::<Vec<_>>().join(" ");
     let recover = format!("cluster recover --from {backup} --lost {all} --reason fire --yes");
     expect_exit(&setup.fixture, &setup.admin, 0, &recover, (0, "was rebuilt")).await?;
     for number in 0..3 {
@@ -277,7 +280,7 @@ async fn viewer_signs_in_while_the_leader_cannot_use_sts() -> Result<()> {
         };
         let output =
             setup.until(&setup.admin, at, "status --output json", |output| leads(output).is_some()).await?;
-        setup.fixture.number(&leads(&output).context("a leader")?)
+        setup.fixture.number(&leads(&output).context("missing leader")?)
     };
     for number in 0..3 {
         leader(&setup, number).await?;

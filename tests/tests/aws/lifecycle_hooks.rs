@@ -9,7 +9,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{LaunchHook, LifecycleState, ScalingOptions, TerminationHook};
-use tests::{TestFleet, answer, run_ok, policy, wait_for_output, poll_until};
+use tests::{TestFleet, answer, policy, poll_until, run_ok, wait_for_output};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
@@ -64,7 +64,7 @@ async fn state(cloud: &Cloud, host: &str) -> Option<LifecycleState> {
     cloud.control.lifecycle_states("web").await.ok()?.remove(host)
 }
 
-async fn reaches(cloud: &Cloud, host: &str, wanted: LifecycleState) -> Result<()> {
+async fn wait_for_lifecycle_state(cloud: &Cloud, host: &str, wanted: LifecycleState) -> Result<()> {
     let has_reached = async || (state(cloud, host).await? == wanted).then_some(());
     poll_until(&format!("{host} is {wanted:?}"), has_reached).await
 }
@@ -75,7 +75,7 @@ async fn calls(cloud: &Cloud, host: &str, action: &str) -> Option<u64> {
 }
 
 /// Checks that a host without targets extends its termination hook instead of completing it.
-async fn holds_termination(cloud: &Cloud, host: &str) -> Result<()> {
+async fn assert_delays_termination(cloud: &Cloud, host: &str) -> Result<()> {
     poll_until("the target is deregistered", async || {
         cloud.control.targets(SERVICE).await.ok()?.iter().all(|it| it.id != host).then_some(())
     })
@@ -91,7 +91,7 @@ async fn holds_termination(cloud: &Cloud, host: &str) -> Result<()> {
 }
 
 /// Accepts notifications until one has this text.
-async fn receives(listener: &TcpListener, text: &str) -> Result<()> {
+async fn wait_for_notification(listener: &TcpListener, text: &str) -> Result<()> {
     let receive = async {
         loop {
             let (mut stream, _) = listener.accept().await?;
@@ -131,7 +131,7 @@ async fn launch_hook_completes_only_once_the_service_serves() -> Result<()> {
     assert_eq!(state(&cloud, &host).await, Some(LifecycleState::Pending));
 
     fs::remove_file(&gate)?;
-    reaches(&cloud, &host, LifecycleState::InService).await?;
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await?;
     let targets = cloud.control.targets(SERVICE).await?;
     assert!(targets.iter().any(|it| it.id == host && it.state == "healthy"), "{targets:?}");
     assert_eq!(calls(&cloud, &host, HEARTBEAT).await, Some(0));
@@ -143,7 +143,7 @@ async fn launch_hook_completes_without_a_release() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
     let mut fixture = formed(&cloud, 1, "").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
-    reaches(&cloud, &host, LifecycleState::InService).await
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,7 +151,7 @@ async fn launch_hook_completes_with_a_stopped_service() -> Result<()> {
     let (cloud, mut fixture, _) = serving().await?;
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
-    reaches(&cloud, &host, LifecycleState::InService).await?;
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await?;
     let targets = cloud.control.targets(SERVICE).await?;
     assert!(targets.iter().all(|it| it.id != host), "{targets:?}");
     Ok(())
@@ -167,12 +167,12 @@ async fn host_without_a_secrets_grant_is_abandoned() -> Result<()> {
 
     let host = scale_out(&cloud, &mut fixture, Duration::from_secs(15)).await?;
     wait_for_output(&fixture, "status", &format!("deployinator secrets grant {host} --service web")).await?;
-    reaches(&cloud, &host, LifecycleState::Terminated).await?;
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::Terminated).await?;
     fixture.fleet.lose(1)?;
 
     run_ok(&fixture, &[0], "secrets grant --future-hosts").await?;
     let host = scale_out(&cloud, &mut fixture, NEVER).await?;
-    reaches(&cloud, &host, LifecycleState::InService).await
+    wait_for_lifecycle_state(&cloud, &host, LifecycleState::InService).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,16 +187,16 @@ async fn last_secret_copy_delays_termination() -> Result<()> {
     let old = fixture.fleet.agents[0].host.clone();
     belongs_to_group(&cloud, &old, &hooks(NEVER)).await?;
     let new = scale_out(&cloud, &mut fixture, NEVER).await?;
-    reaches(&cloud, &new, LifecycleState::InService).await?;
+    wait_for_lifecycle_state(&cloud, &new, LifecycleState::InService).await?;
 
     cloud.control.scale_in(&old).await?;
     let notice = "is being terminated, and has the last copy of the secrets of web";
-    receives(&receiver, &format!("{old} {notice}")).await?;
+    wait_for_notification(&receiver, &format!("{old} {notice}")).await?;
     wait_for_output(&fixture, "status", notice).await?;
-    holds_termination(&cloud, &old).await?;
+    assert_delays_termination(&cloud, &old).await?;
 
     run_ok(&fixture, &[0], &format!("secrets grant {new}")).await?;
-    reaches(&cloud, &old, LifecycleState::Terminated).await?;
+    wait_for_lifecycle_state(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
     let values = fs::read_to_string(fixture.fleet.agents[1].state.join("services/web/secrets/values.json"))?;
     assert!(values.contains("made-up"), "the new host lacks the secret");
@@ -217,13 +217,13 @@ async fn last_upload_copy_delays_termination() -> Result<()> {
 
     cloud.control.scale_in(&old).await?;
     wait_for_output(&fixture, "status", "is being terminated, and has the last copy of release").await?;
-    holds_termination(&cloud, &old).await?;
+    assert_delays_termination(&cloud, &old).await?;
 
     let new = scale_out(&cloud, &mut fixture, NEVER).await?;
-    reaches(&cloud, &old, LifecycleState::Terminated).await?;
+    wait_for_lifecycle_state(&cloud, &old, LifecycleState::Terminated).await?;
     assert_eq!(calls(&cloud, &old, COMPLETE).await, Some(1));
     fixture.fleet.lose(0)?;
-    reaches(&cloud, &new, LifecycleState::InService).await?;
+    wait_for_lifecycle_state(&cloud, &new, LifecycleState::InService).await?;
     assert_eq!(answer(fixture.fleet.agents[1].address.ip()).await?, release);
     Ok(())
 }

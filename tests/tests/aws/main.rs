@@ -24,7 +24,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{Act, Credentials, Fault, FaultKind, GroupOptions, ScalingOptions, TargetType};
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, hold, policy, poll_until};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, hold, policy, poll_until};
 
 /// The documented rate limit that all AWS calls of one agent share.
 const CALLS_PER_SECOND: u32 = 5;
@@ -61,14 +61,14 @@ async fn rollout_behind_an_alb_fails_no_request() -> Result<()> {
     let targets = cloud.control.targets(SERVICE).await?;
     let mut ids: Vec<&str> = targets.iter().map(|target| target.id.as_str()).collect();
     ids.sort_unstable();
-    assert_eq!(ids, hosts, "each is a target by its instance id");
+    assert_eq!(ids, hosts, "targets should be registered by instance id");
     cloud.reset_counters().await?;
     cloud.control.reset_calls().await?;
     let began = Instant::now();
     let load = load(&cloud);
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    let release = push.release.clone().context("a release")?.id;
+    let release = push.release.clone().context("missing release")?.id;
     let ended = fixture.watch(&push).ended().await?;
     fixture.all_on(&release).await?;
     let totals = load.stop().await;
@@ -79,9 +79,10 @@ async fn rollout_behind_an_alb_fails_no_request() -> Result<()> {
     assert!(totals.releases.contains_key(&release), "{totals:#?}");
     let counters = cloud.counters().await?;
     assert_eq!(counters.failed(), 0, "{counters:?}");
-    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three hosts should always be in service");
     for action in ["RegisterTargets", "DeregisterTargets"] {
-        let is_action = |count: &&fakeaws::CallCount| count.action == format!("elasticloadbalancing:{action}");
+        let is_action =
+            |count: &&fakeaws::CallCount| count.action == format!("elasticloadbalancing:{action}");
         let counts: Vec<u64> = calls.iter().filter(is_action).map(|count| count.calls).collect();
         assert_eq!(counts, [1, 1, 1], "each host makes {action} once: {calls:#?}");
     }
@@ -98,8 +99,7 @@ async fn rollout_behind_an_alb_fails_no_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn denied_balancer_call_holds_staging() -> Result<()>
-{
+async fn denied_balancer_call_holds_staging() -> Result<()> {
     let (cloud, mut fixture, first) = serving().await?;
     let before = fixture.pids().await?;
     let denied = &fixture.fleet.agents[1].host;
@@ -112,8 +112,8 @@ async fn denied_balancer_call_holds_staging() -> Result<()>
     fixture
         .wait_at(0, what, |status| hold(status, "staging").is_some_and(|hold| hold.text.contains(text)))
         .await?;
-    assert_eq!(fixture.pids().await?, before, "nothing was touched");
-    assert_eq!(fixture.answers().await?, vec![first.release.clone().context("a release")?.id; 3]);
+    assert_eq!(fixture.pids().await?, before, "no host should change");
+    assert_eq!(fixture.answers().await?, vec![first.release.clone().context("missing release")?.id; 3]);
     cloud.control.clear_faults().await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "the rollout should resume: {ended:#?}");
@@ -140,13 +140,16 @@ async fn rollout_survives_api_faults() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
     let ended = fixture.watch(&push).ended().await?;
-    let release = push.release.clone().context("a release")?.id;
+    let release = push.release.clone().context("missing release")?.id;
     fixture.all_on(&release).await?;
     let totals = load.stop().await;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     let left = cloud.control.faults().await?;
-    assert!(left.iter().all(|fault| fault.action.starts_with("ec2")), "some faults were not triggered: {left:?}");
+    assert!(
+        left.iter().all(|fault| fault.action.starts_with("ec2")),
+        "some faults were not triggered: {left:?}"
+    );
     Ok(())
 }
 
@@ -162,7 +165,7 @@ async fn expired_credentials_hold_the_rollout() -> Result<()> {
     fixture
         .wait_at(0, what, |status| hold(status, "staging").is_some_and(|hold| hold.text.contains(text)))
         .await?;
-    assert_eq!(fixture.pids().await?, before, "nothing was touched");
+    assert_eq!(fixture.pids().await?, before, "no host should change");
     cloud.control.set_credentials(Credentials::Valid).await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "the rollout should resume: {ended:#?}");
@@ -179,7 +182,7 @@ async fn stale_target_health_fails_no_request() -> Result<()> {
     fixture.serve(&Recipe::good("release-2")).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three hosts should always be in service");
     Ok(())
 }
 
@@ -193,9 +196,11 @@ async fn killing_agents_mid_rollout_fails_no_request() -> Result<()> {
     for phase in [v1::HostPhase::Draining, v1::HostPhase::Soaking] {
         let status = fixture
             .fleet
-            .wait_for(&format!("a host is {phase:?}"), WAIT_TIMEOUT, |status| in_phase(status, phase).is_some())
+            .wait_for(&format!("a host is {phase:?}"), WAIT_TIMEOUT, |status| {
+                in_phase(status, phase).is_some()
+            })
             .await?;
-        let host = in_phase(&status, phase).context("the host")?;
+        let host = in_phase(&status, phase).context("missing host")?;
         let number = fixture.number(&host)?;
         fixture.fleet.kill(number)?;
         fixture.fleet.start(number)?;
@@ -204,7 +209,7 @@ async fn killing_agents_mid_rollout_fails_no_request() -> Result<()> {
     let totals = load.stop().await;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert!(cloud.healthy_min().await? >= 2, "two of three serve at any time");
+    assert!(cloud.healthy_min().await? >= 2, "two of three hosts should always be in service");
     Ok(())
 }
 
@@ -243,7 +248,7 @@ async fn new_instance_replaces_a_terminated_one() -> Result<()> {
     cloud.launch(&fixture.fleet.agents[new]).await?;
     fixture.fleet.start(new)?;
     let host = fixture.fleet.agents[new].host.clone();
-    let release = first.release.clone().context("a release")?.id;
+    let release = first.release.clone().context("missing release")?.id;
     poll_until("the new instance to be a healthy target", async || {
         let targets = cloud.control.targets(SERVICE).await.ok()?;
         targets.into_iter().find(|target| target.id == host && target.state == "healthy")
@@ -271,11 +276,12 @@ async fn external_deregistration_is_reported_not_undone() -> Result<()> {
             hosts.any(|it| it.host == host && it.availability() == v1::Availability::Out)
         })
         .await?;
-    let reported = status.services[0].hosts.iter().find(|it| it.host == host).context("the host")?;
+    let reported = status.services[0].hosts.iter().find(|it| it.host == host).context("missing host")?;
     assert!(format!("{reported:?}").contains("the balancer says"), "{reported:#?}");
     let health_calls = async || Some(at_rest::health_calls(&cloud).await.ok()?.into_values().sum::<u64>());
     let before = health_calls().await;
-    poll_until("the balancer to be asked once more", async || (before < health_calls().await).then_some(())).await?;
+    poll_until("the balancer to be asked once more", async || (before < health_calls().await).then_some(()))
+        .await?;
     let calls = cloud.control.calls().await?;
     assert!(calls.iter().all(|count| !count.action.ends_with("RegisterTargets")), "{calls:#?}");
     Ok(())
@@ -293,7 +299,7 @@ async fn ip_targets_roll_out_and_leave_with_their_host() -> Result<()> {
     fixture.serve(&Recipe::good("release-2")).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(cloud.control.targets(SERVICE).await?.len(), 6, "two of each host");
+    assert_eq!(cloud.control.targets(SERVICE).await?.len(), 6, "expected two per host");
     let gone = fixture.fleet.agents[2].host.clone();
     let ip = fixture.fleet.agents[2].address.ip().to_string();
     fixture.fleet.lose(2)?;
@@ -323,7 +329,7 @@ async fn check_prints_the_instance_identity() -> Result<()> {
     assert!(!ended.output.contains("Auto Scaling"), "{ended:?}");
     scaling::belongs_to_group(&cloud, &agent.host, &ScalingOptions::default()).await?;
     let ended = daemon.check().await?;
-    assert!(ended.code == 0 && ends_ok(&ended.output), "a warning is no failure: {ended:?}");
+    assert!(ended.code == 0 && ends_ok(&ended.output), "a warning should not fail the command: {ended:?}");
     let warning = "warning: Auto Scaling group web has no termination hook";
     assert!(ended.output.contains(warning), "{ended:?}");
     cloud.control.add_fault(&Fault::is_action("imds:*", FaultKind::Denied)).await?;
@@ -342,8 +348,7 @@ async fn readers(cloud: &Cloud) -> Result<Vec<(String, u64)>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn s3_channel_deploys_and_reports_read_errors()
--> Result<()> {
+async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
     let cloud = Cloud::start(&quick()).await?;
     let line = "channel = { url = \"s3://releases/web/stable\", poll = \"500ms\" }\n";
     let mut fixture = TestFleet::in_cloud(3, &cloud, line).await?;
@@ -360,17 +365,17 @@ async fn s3_channel_deploys_and_reports_read_errors()
         Some(newest.clone())
     };
     let rollout = poll_until("the first release is rolled out", async || finished(1).await).await?;
-    assert_eq!(rollout.provenance.context("the provenance")?.ci_run, "https://ci/1");
-    assert_eq!(rollout.by.context("the requester")?.name, "channel s3://releases/web/stable");
-    let first = rollout.target.context("a target")?.id;
+    assert_eq!(rollout.provenance.context("missing provenance")?.ci_run, "https://ci/1");
+    assert_eq!(rollout.by.context("missing requester")?.name, "channel s3://releases/web/stable");
+    let first = rollout.target.context("missing target")?.id;
     let status = fixture.all_on(&first).await?;
 
-    let leader = status.leader.context("a leader")?;
+    let leader = status.leader.context("missing leader")?;
     cloud.control.reset_calls().await?;
     let enough_reads =
         async || readers(&cloud).await.ok().filter(|readers| readers.iter().any(|(_, calls)| *calls > 2));
     let readers = poll_until("a host reads the channel", enough_reads).await?;
-    assert!(readers.len() == 1 && readers[0].0 == leader, "only {leader} reads: {readers:?}");
+    assert!(readers.len() == 1 && readers[0].0 == leader, "only {leader} should read the channel: {readers:?}");
 
     let trouble = |status: &v1::StatusResponse| {
         let channel = status.services.first().and_then(|web| web.channel.clone());
@@ -383,7 +388,10 @@ async fn s3_channel_deploys_and_reports_read_errors()
     cloud.control.clear_faults().await?;
     cloud.control.set_credentials(Credentials::Expired).await?;
     let expired = |status: &v1::StatusResponse| trouble(status).contains("the credentials have expired");
-    fixture.fleet.wait_for("the status says that the credentials have expired", WAIT_TIMEOUT, expired).await?;
+    fixture
+        .fleet
+        .wait_for("the status says that the credentials have expired", WAIT_TIMEOUT, expired)
+        .await?;
     cloud.control.set_credentials(Credentials::Valid).await?;
     let is_readable = |status: &v1::StatusResponse| trouble(status).is_empty();
     fixture.fleet.wait_for("the channel can be read again", WAIT_TIMEOUT, is_readable).await?;
@@ -395,6 +403,6 @@ async fn s3_channel_deploys_and_reports_read_errors()
         (all.len() == 2).then(|| all[0].clone()).filter(|newest| newest.ended_ms.is_some())
     };
     let rollout = poll_until("the second release is rolled out", finished).await?;
-    fixture.all_on(&rollout.target.context("a target")?.id).await?;
+    fixture.all_on(&rollout.target.context("missing target")?.id).await?;
     Ok(())
 }

@@ -64,7 +64,7 @@ async fn answer(request: Request<Incoming>, key: AccessKey) -> Result<Response<F
         _ => (404, "", json!({})),
     };
     let response = Response::builder().status(status).header("x-amzn-errortype", error);
-    Ok(response.body(body.to_string().into()).expect("a valid response"))
+    Ok(response.body(body.to_string().into()).expect("response should be valid"))
 }
 
 /// A fleet of one host, and a user who has only the profile `work`.

@@ -11,7 +11,7 @@ use demo::{
 use fakeaws::{GroupOptions, TargetType};
 use http_body_util::Full;
 use hyper::Request;
-use tests::{WAIT_TIMEOUT, TestFleet, policy};
+use tests::{TestFleet, WAIT_TIMEOUT, policy};
 
 use crate::in_phase;
 
@@ -28,7 +28,7 @@ async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
         "AWS4-HMAC-SHA256 Credential=AKIDHAND/20260101/eu-central-1/elasticloadbalancing/aws4_request";
     let request = Request::post("/").header("host", authority).header("authorization", scope);
     let request = request.body(Full::new(Bytes::from(form)))?;
-    let answer = localbalancer::http::send(authority, request).await.context("register by hand")?;
+    let answer = localbalancer::http::send(authority, request).await.context("register the target manually")?;
     ensure!(answer.response.status() == 200, "{:?}", answer.response);
     Ok(())
 }
@@ -51,7 +51,7 @@ async fn restarted_agent_reregisters_with_the_same_zone() -> Result<()> {
     let phase = HostPhase::Probing;
     let probes = |status: &v1::StatusResponse| in_phase(status, phase).is_some();
     let status = fixture.fleet.wait_for("a host probes", WAIT_TIMEOUT, probes).await?;
-    let number = fixture.number(&in_phase(&status, phase).context("the host")?)?;
+    let number = fixture.number(&in_phase(&status, phase).context("missing host")?)?;
     fixture.fleet.kill(number)?;
     fixture.fleet.start(number)?;
     let ended = fixture.watch(&push).ended().await?;

@@ -10,7 +10,7 @@ use demo::{
     load::{Load, LoadOptions, Totals},
 };
 use fakeaws::{Fault, FaultKind, GroupOptions, SCALING_TAG, ScalingOptions, TerminationHook};
-use tests::{WAIT_TIMEOUT, TestFleet, answer, host, phase_of, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, answer, host, phase_of, poll_until};
 
 use super::{serving, serving_behind};
 
@@ -70,20 +70,19 @@ async fn scale_in_drains_the_host_and_fails_no_request() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn spot_interruption_drains_even_without_quorum() -> Result<()>
-{
+async fn spot_interruption_drains_even_without_quorum() -> Result<()> {
     let (cloud, mut fixture, first) = serving().await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let victim = fixture.fleet.agents[0].host.clone();
     cloud.control.interrupt(&victim, Some("terminate")).await?;
     let is_out = |status: &v1::StatusResponse| phase_of(status, &victim) == v1::HostPhase::Parked;
     let status = fixture.fleet.wait_for("the host is out of service", WAIT_TIMEOUT, is_out).await?;
-    let by = host(&status, &victim).and_then(|host| host.excluded.clone()).context("the exclusion")?;
+    let by = host(&status, &victim).and_then(|host| host.excluded.clone()).context("missing exclusion")?;
     assert_eq!(by.name, "a spot interruption");
     assert!(by.reason.starts_with("EC2 is to terminate the instance at 20"), "{by:?}");
     cloud.control.interrupt(&victim, None).await?;
     let status = fixture.all_on(&release).await?;
-    let back = host(&status, &victim).context("the host")?;
+    let back = host(&status, &victim).context("missing host")?;
     assert_eq!((&back.excluded, &back.parked), (&None, &None));
 
     for number in [1, 2] {
@@ -95,7 +94,11 @@ async fn spot_interruption_drains_even_without_quorum() -> Result<()>
         targets.iter().all(|target| target.id != victim).then_some(())
     })
     .await?;
-    assert_eq!(answer(fixture.fleet.agents[0].address.ip()).await?, release, "the service should keep running");
+    assert_eq!(
+        answer(fixture.fleet.agents[0].address.ip()).await?,
+        release,
+        "the service should keep running"
+    );
     cloud.control.interrupt(&victim, None).await?;
     for number in [1, 2] {
         fixture.fleet.start(number)?;

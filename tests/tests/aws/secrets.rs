@@ -11,7 +11,7 @@ use demo::{
     releases::Recipe,
 };
 use fakeaws::{Fault, FaultKind};
-use tests::{AgentCommand, TestFleet, run_ok, policy, poll_until};
+use tests::{AgentCommand, TestFleet, policy, poll_until, run_ok};
 
 const SECRETS: &str =
     r#"secrets = { PASSWORD = "ssm:/web/password", USER_NAME = "secretsmanager:web#user" }"#;
@@ -51,7 +51,7 @@ async fn secrets_reload_on_start_and_survive_an_outage() -> Result<()> {
     let first = format!("echo \"$USER_NAME $PASSWORD\" > '{}'", seen.display());
     let source = fixture.release(&Recipe { first, ..Recipe::good("release-1") })?;
     let push = fixture.push(&source, policy()).await?;
-    poll_until("the missing parameter to be named", async || {
+    poll_until("the missing parameter to be reported", async || {
         let output = run_ok(&fixture, &[0], "status").await.ok()?;
         output.contains("read ssm:/web/password: ParameterNotFound").then_some(())
     })

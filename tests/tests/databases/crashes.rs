@@ -5,11 +5,11 @@ use std::fs;
 use anyhow::{Context, Result};
 use demo::load::Load;
 use rustix::process::Signal;
-use tests::{WAIT_TIMEOUT, hold, keeper_of, signal, poll_until};
+use tests::{WAIT_TIMEOUT, hold, keeper_of, poll_until, signal};
 
 use crate::{
     notes::ALL_STEPS,
-    site::{Site, none_failed},
+    site::{Site, assert_no_failures},
 };
 
 /// A rename whose steps each wait at a gate before they exit.
@@ -26,7 +26,7 @@ impl Rename {
         ALL_STEPS.iter().try_for_each(|step| site.write(&format!("/gates/{step}"), ""))?;
         site.write("policy.toml", "soak = '300ms'\ncontract_after = '0s'\n")?;
         site.run("deployinator push ./renamed --policy policy.toml", 0).await?;
-        let release = site.fixture.history_at(0).await?.remove(0).target.context("a release")?.id;
+        let release = site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
         Ok(Self { load, site, release })
     }
 
@@ -49,7 +49,7 @@ impl Rename {
         self.site.fixture.wait_at(host, "the agent is back", |status| !status.stale).await.map(drop)
     }
 
-    async fn completes_after(mut self, steps: &[&str]) -> Result<()> {
+    async fn assert_completes_after(mut self, steps: &[&str]) -> Result<()> {
         self.site.fixture.all_on(&self.release).await?;
         // A higher generation is deployed only once the contract is recorded as succeeded.
         self.site.write_server("third/bin/serve", "body")?;
@@ -58,7 +58,7 @@ impl Rename {
         self.site.backup_in(&self.site.run("deployinator push ./first", 5).await?)?;
         assert_eq!(self.site.new_steps().await?, steps);
         assert_eq!(self.site.postgres.columns("notes").await?, ["body", "id"]);
-        none_failed(self.load).await.map(drop)
+        assert_no_failures(self.load).await.map(drop)
     }
 }
 
@@ -74,11 +74,11 @@ async fn each_step_outlives_its_agent() -> Result<()> {
         rename.open_gate(step).await?;
         rename.start_agent(host).await?;
     }
-    rename.completes_after(&ALL_STEPS).await
+    rename.assert_completes_after(&ALL_STEPS).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_leader_repeats_no_step() -> Result<()> {
+async fn new_leader_does_not_repeat_steps() -> Result<()> {
     let mut rename = Rename::start().await?;
     for step in ALL_STEPS {
         rename.host_of(step).await?;
@@ -88,7 +88,7 @@ async fn new_leader_repeats_no_step() -> Result<()> {
         rename.site.fixture.wait_for_new_leader(leader).await?;
         rename.start_agent(leader).await?;
     }
-    rename.completes_after(&ALL_STEPS).await
+    rename.assert_completes_after(&ALL_STEPS).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -106,10 +106,15 @@ async fn step_that_loses_its_keeper_waits_for_an_operator() -> Result<()> {
         signal(keeper_of(&rename.site.fixture.fleet.agents[host])?, Signal::KILL)?;
         rename.open_gate(step).await?;
         let what = format!("{step} has the hold {reason}");
-        rename.site.fixture.fleet.wait_for(&what, WAIT_TIMEOUT, |status| hold(status, reason).is_some()).await?;
+        rename
+            .site
+            .fixture
+            .fleet
+            .wait_for(&what, WAIT_TIMEOUT, |status| hold(status, reason).is_some())
+            .await?;
         rename.site.run(&format!("deployinator status; deployinator {remedy}"), 0).await?;
     }
     let steps =
         ["backup-migrate", "backup-migrate", "migrate", "backup-contract", "backup-contract", "contract"];
-    rename.completes_after(&steps).await
+    rename.assert_completes_after(&steps).await
 }

@@ -8,7 +8,7 @@ use tests::{TestFleet, answer, poll_until};
 
 use crate::{
     page::Page,
-    site::{BACKUPS, Site, load, none_failed},
+    site::{BACKUPS, Site, load, assert_no_failures},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/django.md"));
@@ -46,5 +46,5 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
     assert_eq!(site.postgres.columns("notes_note").await?, ["id", "text"]);
     site.backup_in(&site.follow(PAGE, "Roll back", 5).await?)?;
     assert_eq!(site.path(BACKUPS).read_dir()?.count(), 3, "two migrations and one contract");
-    none_failed(load).await.map(drop)
+    assert_no_failures(load).await.map(drop)
 }

@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     notes::CREATE_TABLE,
     page::Page,
-    site::{BACKUPS, Site, load, none_failed},
+    site::{BACKUPS, Site, load, assert_no_failures},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/stop-migrate-start.md"));
@@ -52,7 +52,7 @@ impl Host {
         let host = Self { _caddy: caddy, address, site };
         host.build("text", CREATE_TABLE)?;
         host.site.follow(PAGE, "Deploy", 0).await?;
-        host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+        host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
         Ok(host)
     }
 
@@ -63,13 +63,13 @@ impl Host {
     }
 
     /// Checks that exactly these steps have run, and that no service was connected to the database then.
-    async fn ran_while_stopped(&self, steps: &[&str]) -> Result<()> {
+    async fn assert_ran_while_stopped(&self, steps: &[&str]) -> Result<()> {
         assert_eq!(self.site.postgres.query("postgres", "SELECT max(clients) FROM steps").await?, ["0"]);
         assert_eq!(self.site.new_steps().await?, steps);
         Ok(())
     }
 
-    async fn both_serve(&self, release: &str) -> Result<()> {
+    async fn assert_both_serve(&self, release: &str) -> Result<()> {
         for (service, path) in [("web", "/"), ("sync", "/sync/")] {
             let answer = self.site.run(&format!("curl -sS http://{}{path}", self.address), 0).await?;
             assert_eq!(answer, format!("{service} {release}"));
@@ -90,21 +90,21 @@ async fn joint_migration_runs_once_after_a_backup() -> Result<()> {
     let load = load(host.address);
     host.build("body", RENAME)?;
     site.follow(PAGE, "Deploy", 0).await?;
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
     let second = site.release().await?;
-    host.both_serve(&second).await?;
+    host.assert_both_serve(&second).await?;
 
     fs::remove_dir_all(site.path(BACKUPS))?;
     host.build("content", "ALTER TABLE notes RENAME body TO content")?;
     assert!(site.follow(PAGE, "Deploy", 3).await?.contains("before_migrate failed"));
-    host.both_serve(&second).await?;
-    host.ran_while_stopped(&["backup-migrate"]).await?;
+    host.assert_both_serve(&second).await?;
+    host.assert_ran_while_stopped(&["backup-migrate"]).await?;
 
     fs::create_dir(site.path(BACKUPS))?;
     site.follow(PAGE, "If the backup fails", 0).await?;
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
-    host.both_serve(&site.release().await?).await?;
-    none_failed(load).await.map(drop)
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+    host.assert_both_serve(&site.release().await?).await?;
+    assert_no_failures(load).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,11 +114,11 @@ async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
     host.build("text", "ALTER TABLE notes ADD IF NOT EXISTS title text")?;
     host.site.write("dist/bin/serve", BROKEN)?;
     host.site.follow(PAGE, "Deploy", 3).await?;
-    let failed = host.site.fixture.history_at(0).await?.remove(0).target.context("a release")?.id;
+    let failed = host.site.fixture.history_at(0).await?.remove(0).target.context("missing release")?.id;
     host.site.run("deployinator status --check", 1).await?;
     host.site.follow(PAGE, "If the release fails", 0).await?;
-    host.both_serve(&first).await?;
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
+    host.assert_both_serve(&first).await?;
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await?;
 
     let logs = host.logs(&failed).await?;
     assert!(logs.contains("cannot start") && !logs.contains("serving"), "{logs}");
@@ -127,7 +127,7 @@ async fn failed_and_restored_releases_have_separate_logs() -> Result<()> {
 
     host.site.write("dist/deployinator.toml", "[schema]\ngeneration = 1\ntolerates = 0\n")?;
     host.site.follow(PAGE, "Deploy", 1).await?;
-    host.both_serve(&first).await
+    host.assert_both_serve(&first).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -144,8 +144,8 @@ async fn failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     site.run(&format!("pg_restore --clean --create --dbname=postgres {backup}"), 0).await?;
     site.run("deployinator schema set 0 --service web --reason restored --yes", 0).await?;
     site.follow(PAGE, "If the release fails", 0).await?;
-    host.both_serve(&first).await?;
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION).await
+    host.assert_both_serve(&first).await?;
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION).await
 }
 
 /// Runs the suggested commands that start with one of these verbs, and returns their output.
@@ -169,7 +169,7 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
         host.build("body", &format!("{half}; COMMIT; SELECT 1/0"))?;
         site.follow(PAGE, "Deploy", 3).await?;
     }
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(3)).await?;
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(3)).await?;
     let backups = site.run("deployinator schema show web | grep '^  backup'", 0).await?;
     assert_eq!(
         backups.lines().map(|line| line.contains("damaged")).collect::<Vec<_>>(),
@@ -182,7 +182,7 @@ async fn advice_restores_the_database_after_failed_fixes() -> Result<()> {
         .await?;
     let advice = follow(site, &advice, &["schema set"]).await?;
     follow(site, &advice, &["start", "rollback"]).await?;
-    host.both_serve(&first).await?;
+    host.assert_both_serve(&first).await?;
     assert!(site.run("psql -c 'SELECT text FROM notes'", 0).await?.contains("precious"));
     assert!(site.new_steps().await?.is_empty());
     Ok(())
@@ -195,8 +195,8 @@ async fn one_command_retries_a_migration_for_both_services() -> Result<()> {
     let advice = host.site.follow(PAGE, "Deploy", 3).await?;
     host.site.run("psql -c 'CREATE TABLE permit ()'", 0).await?;
     let retry =
-        advice.split('`').find(|text| text.starts_with("deployinator migration retry")).context("advice")?;
+        advice.split('`').find(|text| text.starts_with("deployinator migration retry")).context("missing advice")?;
     host.site.run(&retry.replace("WHY", "fixed --yes --wait"), 0).await?;
-    host.ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(2)).await?;
-    host.both_serve(&host.site.release().await?).await
+    host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(2)).await?;
+    host.assert_both_serve(&host.site.release().await?).await
 }

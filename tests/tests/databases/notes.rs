@@ -36,7 +36,7 @@ impl Site {
     }
 
     pub(crate) fn start_load(&self) -> Result<Load> {
-        Ok(load(self.fixture.balancer.as_ref().context("a balancer")?.data_address()))
+        Ok(load(self.fixture.balancer.as_ref().context("missing balancer")?.data_address()))
     }
 
     /// Creates the table of steps, and makes the backup record itself there.

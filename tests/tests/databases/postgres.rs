@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, geteuid};
-use tests::{signal, poll_until};
+use tests::{poll_until, signal};
 
 /// Debian keeps the server's programs off the path, in one folder per version.
 const VERSIONS: &str = "/usr/lib/postgresql";

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 use crate::{
     page::Page,
-    site::{Site, load, none_failed},
+    site::{Site, load, assert_no_failures},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/rails.md"));
@@ -24,7 +24,7 @@ async fn start_haproxy(site: &Site) -> Result<Child> {
     let mut backend = Vec::new();
     for agent in &site.fixture.fleet.agents {
         let output = AgentCommand::new(site.fixture.agent_program(), &agent.config).check().await?.output;
-        let snippet = output.split_once("# HAProxy").context("a snippet")?.1.lines().skip(1);
+        let snippet = output.split_once("# HAProxy").context("missing snippet")?.1.lines().skip(1);
         let lines = snippet.take_while(|line| !line.is_empty()).map(str::to_owned);
         let new: Vec<_> = lines.filter(|line| !backend.contains(line)).collect();
         backend.extend(new);
@@ -60,8 +60,14 @@ async fn rails_example_fails_no_request() -> Result<()> {
     // These hosts share a machine, so each listens only on its own address.
     let address =
         |agent: &demo::fleet::Agent| -> (String, IpAddr) { (agent.host.clone(), agent.address.ip()) };
-    let hosts: Vec<_> =
-        site.fixture.fleet.agents.iter().map(address).map(|(host, ip)| format!("'{host}' => '{ip}'")).collect();
+    let hosts: Vec<_> = site
+        .fixture
+        .fleet
+        .agents
+        .iter()
+        .map(address)
+        .map(|(host, ip)| format!("'{host}' => '{ip}'"))
+        .collect();
     let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
     site.write("config/puma.rb", &bind)?;
     site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
@@ -84,6 +90,6 @@ async fn rails_example_fails_no_request() -> Result<()> {
     let pids = site.fixture.pids().await?;
     site.follow(PAGE, "Try a wrong password", 1).await?;
     assert_eq!(site.fixture.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
-    none_failed(load).await?;
+    assert_no_failures(load).await?;
     Ok(haproxy.kill().await?)
 }

@@ -5,7 +5,7 @@ use anyhow::Result;
 use crate::{
     notes::ALL_STEPS,
     page::GUIDE,
-    site::{Site, none_failed},
+    site::{Site, assert_no_failures},
 };
 
 const PUSH: &str = "deployinator push ./renamed --wait";
@@ -32,7 +32,7 @@ async fn column_is_renamed_under_load_and_restored() -> Result<()> {
     assert!(backup.contains("-contract-"), "{backup}");
     assert_eq!(site.backup_in(&site.run("deployinator schema show | grep minimum", 0).await?)?, backup);
     assert_eq!(load.snapshot().releases.len(), 2);
-    let requests = none_failed(load).await?;
+    let requests = assert_no_failures(load).await?;
     assert_eq!(site.postgres.query("app", "SELECT count(body) FROM notes").await?, [requests.to_string()]);
 
     let id = refusal.split_whitespace().skip_while(|word| *word != "--backup").nth(1).unwrap_or_default();
@@ -47,5 +47,5 @@ async fn column_is_renamed_under_load_and_restored() -> Result<()> {
     site.follow(GUIDE, "Contract", 0).await?;
     assert_eq!(site.new_steps().await?, ALL_STEPS[2..], "the backup contains the migration");
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
-    none_failed(load).await.map(drop)
+    assert_no_failures(load).await.map(drop)
 }

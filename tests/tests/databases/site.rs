@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions};
-use tests::{WAIT_TIMEOUT, TestFleet, web};
+use tests::{TestFleet, WAIT_TIMEOUT, web};
 use tokio::{process::Command, time::timeout};
 
 use crate::{
@@ -66,7 +66,7 @@ impl Site {
 
     pub(crate) fn write(&self, path: &str, text: &str) -> Result<()> {
         let file = self.path(path);
-        fs::create_dir_all(file.parent().context("a folder")?)?;
+        fs::create_dir_all(file.parent().context("missing folder")?)?;
         fs::write(&file, self.localise(text))?;
         let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
         Ok(fs::set_permissions(file, Permissions::from_mode(mode))?)
@@ -79,7 +79,7 @@ impl Site {
         for agent in &self.fixture.fleet.agents {
             let mut config = fs::read_to_string(&agent.config)?;
             let (start, end) =
-                config.find("[service.web]").zip(config.find("[timers]")).context("a service")?;
+                config.find("[service.web]").zip(config.find("[timers]")).context("missing service")?;
             config.replace_range(start..end, &services.replace("127.0.0.1", &agent.address.ip().to_string()));
             fs::write(&agent.config, config)?;
         }
@@ -93,7 +93,12 @@ impl Site {
         }
         self.fixture.fleet.start_all()?;
         self.fixture.fleet.formed().await?;
-        tests::wait_for_output(&self.fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        tests::wait_for_output(
+            &self.fixture,
+            "cluster show",
+            &format!("level {}", model::fleet::SUPPORTED_LEVEL),
+        )
+        .await?;
         for status in self.fixture.fleet.status().await?.services {
             self.run(&format!("echo 'soak = \"300ms\"' | deployinator policy set - {}", status.service), 0)
                 .await?;
@@ -118,7 +123,7 @@ impl Site {
         let cli = self.fixture.fleet.cli();
         let venv = venv()?;
         let started = Instant::now();
-        let programs = Path::new(cli.get_program()).parent().context("the programs' folder")?;
+        let programs = Path::new(cli.get_program()).parent().context("missing programs' folder")?;
         let mut shell = Command::new("sh");
         shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(self.path(""));
         shell.env_clear().envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -130,7 +135,7 @@ impl Site {
         let status = timeout(WAIT_TIMEOUT * 4, shell.status()).await;
         let text = fs::read_to_string(output)?;
         eprintln!("$ {} # {:.1?}\n{text}", script.trim(), started.elapsed());
-        let status = status.with_context(|| format!("waited until `{script}` ended"))??;
+        let status = status.with_context(|| format!("waited until `{script}` exited"))??;
         ensure!(status.code() == Some(code), "`{script}`: {status}, expected {code}\n{text}");
         Ok(text)
     }
@@ -138,7 +143,7 @@ impl Site {
     /// The last completed release of `web`.
     pub(crate) async fn release(&self) -> Result<String> {
         let status = self.fixture.fleet.status().await?;
-        Ok(web(&status).and_then(|web| web.completed.clone()).context("a completed release")?.id)
+        Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
     }
 
     /// The existing backup file that a message names.
@@ -169,7 +174,7 @@ pub(crate) fn load(target: SocketAddr) -> Load {
 }
 
 /// Stops the load after some more requests, and returns how many were sent. All must have succeeded.
-pub(crate) async fn none_failed(load: Load) -> Result<u64> {
+pub(crate) async fn assert_no_failures(load: Load) -> Result<u64> {
     let goal = load.snapshot().requests + 12;
     tests::poll_until("more requests have ended", async || (load.snapshot().requests >= goal).then_some(()))
         .await?;

@@ -7,7 +7,7 @@ use demo::fleet::SERVICE_PORT;
 use ociimage::fake::Layer;
 use rustix::process::Signal;
 use serde_json::json;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, http, wait_for_output, poll_until};
+use tests::{AgentCommand, TestFleet, expect_exit, http, poll_until, run_ok, wait_for_output};
 use tokio::time::sleep;
 
 use crate::fixture::{image, inside, save, start};
@@ -96,17 +96,17 @@ async fn update_and_roll_back(kind: Kind) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn folder_misses_no_script() -> Result<()> {
+async fn folder_assets_stay_available_during_rollouts() -> Result<()> {
     update_and_roll_back(Kind::Folder).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn image_misses_no_script() -> Result<()> {
+async fn image_assets_stay_available_during_rollouts() -> Result<()> {
     update_and_roll_back(Kind::Image).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn container_misses_no_script() -> Result<()> {
+async fn container_assets_stay_available_during_rollouts() -> Result<()> {
     update_and_roll_back(Kind::Container).await
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use ociimage::fake::Layer;
 use serde_json::json;
-use tests::{TestFleet, run_ok, expect_exit, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_ok};
 
 use crate::fixture::{HEADLESS, deploy, image, inside, save, start};
 

@@ -6,7 +6,7 @@ use anyhow::Result;
 use demo::programs::Programs;
 use ociimage::fake::Layer;
 use serde_json::json;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 
 use crate::fixture::{
     HEADLESS, WEB, configure, deploy, image, inside, open_folder, pids, save, script, sh, start,
@@ -22,7 +22,8 @@ async fn container_root_is_unprivileged_on_the_host() -> Result<()> {
     let shared = open_folder(&fixture, "shared")?;
     sh(&format!("cd {}; echo public > public; echo private > private; chmod 600 private", shared.display()))?;
     let mut fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display())).await?;
+    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
+        .await?;
     deploy(&fixture, "one", &format!("{HEADLESS}[service.worker]"), &as_user("")).await?;
     let (_, program) = pids(&mut fixture).await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
@@ -113,7 +114,10 @@ async fn persistent_folder_survives_release_kind_changes() -> Result<()> {
     expect_exit(&fixture, &[], 0, &format!("push {} --wait", save(&fixture, &bad)?), (1, "under persistent"))
         .await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
-    assert_eq!(inside(&fixture, "echo three >> data/sub/file; cat data/sub/file").await?, "one\ntwo\nthree\n");
+    assert_eq!(
+        inside(&fixture, "echo three >> data/sub/file; cat data/sub/file").await?,
+        "one\ntwo\nthree\n"
+    );
     assert_eq!(fs::metadata(&outside)?.uid(), owner);
     Ok(())
 }
@@ -166,7 +170,8 @@ async fn probe_start_failure_does_not_quarantine() -> Result<()> {
     let shared = open_folder(&fixture, "shared")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared']", shared.display())).await?;
     let manifest = format!("{HEADLESS}soak = '10m'\nprobe = {{ kind = 'command', command = ['true'] }}");
-    run_ok(&fixture, &[0], &format!("push {}", save(&fixture, &image("one", &manifest, &as_user("app")))?)).await?;
+    run_ok(&fixture, &[0], &format!("push {}", save(&fixture, &image("one", &manifest, &as_user("app")))?))
+        .await?;
     wait_for_output(&fixture, "status", "soaking").await?;
     fs::remove_dir(&shared)?;
     wait_for_output(&fixture, "status", &format!("run true: open {}", shared.display())).await?;
@@ -232,13 +237,17 @@ async fn metadata_block_covers_every_image_user() -> Result<()> {
         "sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
         fixture.fleet.agents[0].config.display()
     ))?;
-    fixture.fleet.agents[0].wrapper = ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
+    fixture.fleet.agents[0].wrapper =
+        ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
     fixture.fleet.start(0)?;
     let socket = fixture.fleet.agents[0].state.join("agent.sock");
     let wait_for_cli = async |arguments: &str, expected: &str| {
         let arguments = format!("{arguments} --agent {}", socket.display());
         let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
-        poll_until(&arguments, async || expect_exit(&fixture, &plain, 0, &arguments, (0, expected)).await.ok()).await
+        poll_until(&arguments, async || {
+            expect_exit(&fixture, &plain, 0, &arguments, (0, expected)).await.ok()
+        })
+        .await
     };
     let ask = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/group' 2>&1 | grep -o '^root\\|refused'; done | xargs echo got";
     let config = json!({ "Cmd": ["sh", "-c", format!("{ask}; exec sleep 1000")], "User": "" });
@@ -254,7 +263,8 @@ async fn metadata_block_covers_every_image_user() -> Result<()> {
     )
     .await?;
     wait_for_cli("logs", "got refused refused").await?;
-    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config).replace("metadata = false", "")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace("metadata = false", "")?;
     wait_for_cli("restart --wait", "").await?;
     wait_for_cli("logs", "got root root").await.map(drop)
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use demo::{fleet::SERVICE_PORT, programs::Programs};
 use ociimage::fake::{Image, Layer};
 use serde_json::{Value, json};
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, wait_for_output};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, run_ok, wait_for_output};
 use tokio::time::timeout;
 
 /// The start of a manifest whose `web` runs the image's command.
@@ -70,7 +70,12 @@ pub(crate) fn save(fixture: &TestFleet, image: &Image) -> Result<String> {
 }
 
 /// Pushes a new [`image`], and waits for its rollout.
-pub(crate) async fn deploy(fixture: &TestFleet, name: &str, manifest: &str, config: &Value) -> Result<String> {
+pub(crate) async fn deploy(
+    fixture: &TestFleet,
+    name: &str,
+    manifest: &str,
+    config: &Value,
+) -> Result<String> {
     run_ok(fixture, &[0], &format!("push {} --wait", save(fixture, &image(name, manifest, config))?)).await
 }
 
@@ -109,9 +114,9 @@ pub(crate) async fn inside(fixture: &TestFleet, script: &str) -> Result<String> 
 
 /// The pids of the first host's init process and of its program.
 pub(crate) async fn pids(fixture: &mut TestFleet) -> Result<(u32, u32)> {
-    let init = *fixture.pids().await?.values().next().context("a process")?;
+    let init = *fixture.pids().await?.values().next().context("missing process")?;
     let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
-    Ok((init, children.split_whitespace().next_back().context("a program")?.parse()?))
+    Ok((init, children.split_whitespace().next_back().context("missing program")?.parse()?))
 }
 
 /// A folder to which every account can write.
@@ -130,5 +135,5 @@ pub(crate) fn script(path: &Path, text: &str) -> Result<()> {
 /// The id of the release that `web` has completed.
 pub(crate) async fn completed(fixture: &TestFleet) -> Result<String> {
     let status = fixture.fleet.status().await?;
-    Ok(tests::web(&status).and_then(|web| web.completed.clone()).context("a release")?.id)
+    Ok(tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id)
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use ociimage::fake::Layer;
 use rustix::process::Signal;
 use serde_json::json;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::time::timeout;
 
 use crate::fixture::{configure, image, inside, open_folder, save, sh, shell, start};
@@ -80,7 +80,9 @@ async fn shared_folder_has_the_migration_and_survives_remove() -> Result<()> {
     AgentCommand::new(fixture.agent_program(), &agent.config).replace("[service.worker]", "")?;
     fixture.fleet.signal(0, Signal::HUP)?;
     wait_for_output(&fixture, "status", "no longer needed").await?;
-    expect_exit(&fixture, &[], 0, "remove worker --yes --delete-data", (0, "data/web/storage")).await.map(drop)
+    expect_exit(&fixture, &[], 0, "remove worker --yes --delete-data", (0, "data/web/storage"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,7 +221,9 @@ async fn push_warns_of_services_on_different_hosts() -> Result<()> {
     let fixture = start(fixture, "").await?;
     wait_for_output(&fixture, "status", "worker").await?;
     let command = push_command(&fixture, &both(SHARED), "app")?.replace("--wait", "--dry-run");
-    expect_exit(&fixture, &[], 0, &command, (0, "worker (h2) share files only on the same host")).await.map(drop)
+    expect_exit(&fixture, &[], 0, &command, (0, "worker (h2) share files only on the same host"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -241,7 +245,7 @@ async fn new_folders_keep_their_modes_behind_a_closed_parent() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_keeps_only_persistent_folders_and_names_old_data() -> Result<()> {
+async fn key_keeps_only_persistent_folders_and_reports_old_data() -> Result<()> {
     let fixture = fleet("", "").await?;
     push(&fixture, &web(SEPARATE)).await?;
     push(&fixture, &web("writable = ['storage']")).await?;

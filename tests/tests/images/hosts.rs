@@ -64,7 +64,7 @@ fn full_disk_blocks_neither_start_nor_output() -> Result<()> {
 }
 
 #[test]
-fn unsuitable_file_system_is_named() -> Result<()> {
+fn unsuitable_file_system_is_reported() -> Result<()> {
     let script = "mkdir up work; mount -t overlay -o lowerdir=image,upperdir=up,workdir=work overlay disk
         contained true 2>&1 || ls disk/roots | wc -l";
     let output = on_host(Root::Writable, script)?;
@@ -76,7 +76,7 @@ fn unsuitable_file_system_is_named() -> Result<()> {
 }
 
 #[test]
-fn own_cgroup_is_at_the_top() -> Result<()> {
+fn container_sees_its_cgroup_as_root() -> Result<()> {
     // This file stands in for `memory.max`, which needs a controller that the machine may have given to cgroup v1.
     let script = r#"
         mkdir v2; mount --bind "$(findmnt -nft cgroup2 -o TARGET)" v2; umount -l /sys/fs/cgroup; mount --move v2 /sys/fs/cgroup

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use anyhow::Result;
 use serde_json::{Value, json};
-use tests::{Files, AgentCommand, TestFleet, Web, run_ok, expect_exit, wait_for_output};
+use tests::{AgentCommand, Files, TestFleet, Web, expect_exit, run_ok, wait_for_output};
 
 use crate::fixture::{WEB, deploy, image, save, start};
 
@@ -46,7 +46,7 @@ fn preview_blog(fixture: &TestFleet, application: &str, keys: &str, port: u16) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn taken_inner_port_names_its_holder() -> Result<()> {
+async fn inner_port_conflict_reports_the_owner() -> Result<()> {
     let fixture = with_blog(1, 0, "beside = 8210").await?;
     let port = listener(&fixture)?.1;
     let shop = format!("name = 'shop'\n{WEB}container = {{}}");
@@ -79,7 +79,9 @@ async fn taken_inner_port_names_its_holder() -> Result<()> {
 async fn hosts_without_the_image_check_its_ports() -> Result<()> {
     let fixture = with_blog(3, 1, "").await?;
     let (_holder, port) = listener(&fixture)?;
-    wait_for_output(&fixture, &preview_blog(&fixture, "blog", "", port)?, "a free port. The same applies to").await.map(drop)
+    wait_for_output(&fixture, &preview_blog(&fixture, "blog", "", port)?, "a free port. The same applies to")
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,21 +93,23 @@ async fn channel_waits_for_a_taken_inner_port() -> Result<()> {
     let (holder, port) = listener(&fixture)?;
     let saved = save(&fixture, &image("one", &format!("{WEB}container = {{}}"), &exposing(port)))?;
     channel.set_body(&files.put(saved.as_ref())?);
-    wait_for_output(&fixture, "status --output json", &format!("exposes port {port}, which is taken by")).await?;
+    wait_for_output(&fixture, "status --output json", &format!("exposes port {port}, which is taken by"))
+        .await?;
     drop(holder);
     run_ok(&fixture, &[0], "watch").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_without_a_release_takes_no_port() -> Result<()> {
+async fn service_without_a_release_does_not_reserve_ports() -> Result<()> {
     let fixture = with_blog(1, 0, "").await?;
     let push = format!("push {} --service web", save(&fixture, &image("one", "", &exposing(8250)))?);
-    expect_exit(&fixture, &[], 0, &format!("{push} --service blog"), (5, "8250 is taken by the service")).await?;
+    expect_exit(&fixture, &[], 0, &format!("{push} --service blog"), (5, "8250 is taken by the service"))
+        .await?;
     run_ok(&fixture, &[0], &format!("{push} --wait")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_names_ports_that_are_open_to_the_network() -> Result<()> {
+async fn status_reports_ports_open_to_the_network() -> Result<()> {
     let mut fixture = start(TestFleet::new(1).await?, "").await?;
     let port = TcpListener::bind("0.0.0.0:0")?.local_addr()?.port();
     let script = format!("httpd -p $DEMO_BIND:8260; httpd -h /tmp -p {port}; exec demo-service");
@@ -113,12 +117,15 @@ async fn status_names_ports_that_are_open_to_the_network() -> Result<()> {
     wait_for_output(&fixture, "status", &format!("has port {port} of web open to the network")).await?;
     run_ok(&fixture, &[0], "status --check").await?;
     deploy(&fixture, "two", WEB, &json!({})).await?;
-    fixture.fleet.wait_for("the notice is gone", tests::WAIT_TIMEOUT, |status| status.notices.is_empty()).await?;
+    fixture
+        .fleet
+        .wait_for("the notice is gone", tests::WAIT_TIMEOUT, |status| status.notices.is_empty())
+        .await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn advice_fits_the_cause() -> Result<()> {
+async fn port_advice_matches_the_cause() -> Result<()> {
     let fixture = start(TestFleet::new(1).await?, "").await?;
     for (script, cause, remedy) in [
         ("httpd -f -p $DEMO_BIND:8270", "listens on port 8270, but PORT is 8100", "image listen on PORT"),

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result};
 use rustix::termios::{Winsize, tcsetwinsize};
 use serde_json::json;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use crate::fixture::{HEADLESS, deploy, image, inside, pids, save, shell, start};
@@ -49,7 +49,7 @@ async fn process_gets_user_variables_secrets_and_limits() -> Result<()> {
 
     let mut piped =
         shell(&fixture, "web", "tr a-z A-Z; exit 7").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    piped.stdin.take().context("a stdin pipe")?.write_all(b"input").await?;
+    piped.stdin.take().context("missing stdin pipe")?.write_all(b"input").await?;
     let output = timeout(WAIT_TIMEOUT, piped.wait_with_output()).await??;
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(7), &b"INPUT"[..]));
     expect_exit(&fixture, &[], 0, "run -- missing", (127, "missing")).await.map(drop)

@@ -7,13 +7,13 @@ use std::{env::consts::ARCH, fs, path::Path};
 
 use anyhow::Result;
 use demo::programs::Released;
-use tests::{TestFleet, run_ok, skipped, poll_until};
+use tests::{TestFleet, poll_until, run_ok, skipped};
 
 use crate::fixture::{inside, sh};
 
-tests::for_each_recording!(from level 4: a_recorded_image_starts_rolls_back_and_updates);
+tests::for_each_recording!(from level 4: recorded_image_starts_rolls_back_and_updates);
 
-async fn a_recorded_image_starts_rolls_back_and_updates(release: Released) -> Result<()> {
+async fn recorded_image_starts_rolls_back_and_updates(release: Released) -> Result<()> {
     if ARCH != "x86_64" {
         skipped("the recorded images are for x86-64");
         return Ok(());
@@ -31,7 +31,8 @@ async fn a_recorded_image_starts_rolls_back_and_updates(release: Released) -> Re
     fixture.fleet.start_all()?;
     poll_until("the image has started", async || fs::read_to_string(&log).ok().filter(|it| *it != before))
         .await?;
-    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok()).await?;
+    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok())
+        .await?;
     run_ok(&fixture, &[0], "rollback --wait").await?;
     let output = run_ok(&fixture, &[0], &format!("push {dir}/pushed/image-3.tar --wait")).await?;
     assert!(output.contains("uploaded 1 of 2 layers"), "{output}");

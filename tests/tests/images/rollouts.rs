@@ -5,11 +5,14 @@ use std::fs;
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal};
 use serde_json::json;
-use tests::{Files, AgentCommand, TestFleet, Web, answer_at, run_ok, expect_exit, keeper_of, wait_for_output, signal, poll_until};
+use tests::{
+    AgentCommand, Files, TestFleet, Web, answer_at, expect_exit, keeper_of, poll_until, run_ok, signal,
+    wait_for_output,
+};
 
 use crate::fixture::{HEADLESS, WEB, completed, deploy, image, open_folder, pids, save, sh, shell, start};
 
-async fn serves(fixture: &TestFleet, port: u16, release: &str) -> Result<()> {
+async fn wait_until_serving(fixture: &TestFleet, port: u16, release: &str) -> Result<()> {
     let answer = async || answer_at(fixture.fleet.agents[0].address.ip(), port).await.ok();
     poll_until(&format!("port {port} serves {release}"), async || {
         answer().await.filter(|it| it.contains(release))
@@ -26,7 +29,8 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
         .replace("[service.web]", "[service.worker]\n[service.web]")?;
     let fixture = start(fixture, &format!("mounts = ['{}:/shared:rw']", shared.display())).await?;
     wait_for_output(&fixture, "status", "worker").await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display())).await?;
+    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
+        .await?;
     let manifest = format!(
         "migrate = ['sh', '-c', 'cat name >> /shared/migrations']\n{WEB}[service.worker]\ncommand = ['sleep', '1000']"
     );
@@ -42,7 +46,7 @@ async fn two_services_migrate_once_and_roll_back() -> Result<()> {
     let output = expect_exit(&fixture, &[], 0, &format!("push {bad} --wait"), (1, "rolled back")).await?;
     assert!(output.contains("no config") && output.contains("code 3"), "{output}");
     run_ok(&fixture, &[0], "rollback --wait").await?;
-    serves(&fixture, 8100, &first).await?;
+    wait_until_serving(&fixture, 8100, &first).await?;
     assert_eq!(load.stop().await.failed, 0);
     assert_eq!(fs::read_to_string(shared.join("migrations"))?, "onetwobad");
     Ok(())
@@ -57,17 +61,17 @@ async fn container_outlives_its_agent_and_keeper() -> Result<()> {
     let keeper = keeper_of(&fixture.fleet.agents[0])?;
     fixture.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
-    serves(&fixture, 8250, &release).await?;
+    wait_until_serving(&fixture, 8250, &release).await?;
     fixture.fleet.start(0)?;
     fixture.all_on(&release).await?;
     assert_eq!(pids(&mut fixture).await?, before);
 
     // A crash of init takes the whole container along, and the keeper starts a new one.
-    signal(Pid::from_raw(before.0.cast_signed()).context("a pid")?, Signal::KILL)?;
-    poll_until("the program has ended", async || fs::metadata(format!("/proc/{}", before.1)).err()).await?;
-    serves(&fixture, 8250, &release).await?;
+    signal(Pid::from_raw(before.0.cast_signed()).context("missing pid")?, Signal::KILL)?;
+    poll_until("the program has exited", async || fs::metadata(format!("/proc/{}", before.1)).err()).await?;
+    wait_until_serving(&fixture, 8250, &release).await?;
     fixture.reboot(0)?;
-    serves(&fixture, 8250, &release).await?;
+    wait_until_serving(&fixture, 8250, &release).await?;
     let state = fixture.fleet.agents[0].state.display().to_string();
     assert!(!fs::read_to_string("/proc/self/mountinfo")?.contains(&state));
     assert_eq!(sh("runc list --quiet | grep deployinator || find /sys/fs/cgroup -name deployinator")?, "");
@@ -83,10 +87,12 @@ async fn beside_instances_and_a_command_probe_work() -> Result<()> {
     deploy(&fixture, "one", &manifest, &wrapped).await?;
     let load = fixture.load()?;
     deploy(&fixture, "two", &manifest, &wrapped).await?;
-    serves(&fixture, 8211, &completed(&fixture).await?).await?;
+    wait_until_serving(&fixture, 8211, &completed(&fixture).await?).await?;
     assert_eq!(load.stop().await.failed, 0);
     let unready = save(&fixture, &image("three", &manifest, &json!({})))?;
-    expect_exit(&fixture, &[], 0, &format!("push {unready} --wait"), (1, "sh exited with code 1")).await.map(drop)
+    expect_exit(&fixture, &[], 0, &format!("push {unready} --wait"), (1, "sh exited with code 1"))
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,5 +110,5 @@ async fn archive_in_a_channel_rolls_out_once_it_is_signed() -> Result<()> {
     channel.set_body(&files.put(save(&fixture, &image("one", WEB, &json!({})))?.as_ref())?);
     wait_for_output(&fixture, "status", "deployinator sign img-").await?;
     run_ok(&fixture, &[0], &format!("sign img- --key {dir}/ann --yes")).await?;
-    serves(&fixture, 8100, "img-").await
+    wait_until_serving(&fixture, 8100, "img-").await
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use ociimage::fake::Layer;
 use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
-use tests::{TestFleet, run_ok, expect_exit, keeper_of, wait_for_output, signal, poll_until};
+use tests::{TestFleet, expect_exit, keeper_of, poll_until, run_ok, signal, wait_for_output};
 
 use crate::fixture::{HEADLESS, deploy, image, inside, pids, save, sh, shell, start};
 
@@ -22,7 +22,7 @@ fn as_root(script: &str) -> Value {
 }
 
 fn send(pid: u32, what: Signal) -> Result<()> {
-    signal(Pid::from_raw(pid.cast_signed()).context("a pid")?, what)?;
+    signal(Pid::from_raw(pid.cast_signed()).context("missing pid")?, what)?;
     Ok(())
 }
 
@@ -51,14 +51,15 @@ async fn each_start_gets_a_fresh_root() -> Result<()> {
     let second = replaced(&first).await?;
     fixture.reboot(0)?;
     replaced(&second).await?;
-    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok()).await?;
+    poll_until("the service is healthy", async || run_ok(&fixture, &[0], "status --check").await.ok())
+        .await?;
     // As process 1, `sleep` ignores the stop signal, so init is killed.
     run_ok(&fixture, &[0], "stop web --reason test --yes --wait").await?;
     poll_until("no root is left", async || (fs::read_dir(&roots).ok()?.count() == 0).then_some(())).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn key_gives_dockers_permissions() -> Result<()> {
+async fn container_key_grants_docker_permissions() -> Result<()> {
     let fixture = host().await?;
     let script =
         "for it in 'chroot / true' 'unshare -U true' 'touch /etc/hosts'; do $it && echo yes || echo no; done";
@@ -116,9 +117,10 @@ async fn reopened_output_is_logged_without_a_keeper() -> Result<()> {
     fixture.fleet.kill(0)?;
     signal(keeper, Signal::KILL)?;
     send(program, Signal::USR1)?;
-    let read = format!("find {} -name 'serve-*.log' -exec cat {{}} +", fixture.fleet.agents[0].state.display());
-    let log =
-        poll_until("the line is logged", async || sh(&read).ok().filter(|log| log.contains("second"))).await?;
+    let read =
+        format!("find {} -name 'serve-*.log' -exec cat {{}} +", fixture.fleet.agents[0].state.display());
+    let log = poll_until("the line is logged", async || sh(&read).ok().filter(|log| log.contains("second")))
+        .await?;
     assert_eq!(log, "first\nsecond\n");
     Ok(())
 }

@@ -8,7 +8,7 @@ use anyhow::Result;
 use demo::fleet::SERVICE_PORT;
 use ociimage::fake::Layer;
 use serde_json::{Value, json};
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 
 use crate::fixture::{image, save, sh, start};
 

@@ -9,7 +9,7 @@ use std::{
 use anyhow::Result;
 use ociimage::{Platform, fake};
 use serde_json::json;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -104,7 +104,8 @@ async fn host_platform_is_selected_and_others_refused() -> Result<()> {
     fake::write_index(&layout, &[fake::add_blob(&layout, "index.v1+json", &platforms)]);
     run_ok(&fixture, &[0], &format!("push {} --wait", layout.display())).await?;
     assert_eq!(inside(&fixture, "cat name").await?, "own");
-    let is_cleared = async || run_ok(&fixture, &[0], "status").await.ok().filter(|it| !it.contains("--platform"));
+    let is_cleared =
+        async || run_ok(&fixture, &[0], "status").await.ok().filter(|it| !it.contains("--platform"));
     poll_until("status forgets the refused image", is_cleared).await?;
     Ok(())
 }
@@ -119,7 +120,8 @@ async fn external_manifest_is_part_of_the_release() -> Result<()> {
     assert!(output.contains("VOLUME \"/data\" is read-only"), "{output}");
     let first = completed(&fixture).await?;
     fs::write(&file, format!("{HEADLESS}persistent = ['/data']"))?;
-    let output = run_ok(&fixture, &[0], &format!("push {saved} --manifest {} --wait", file.display())).await?;
+    let output =
+        run_ok(&fixture, &[0], &format!("push {saved} --manifest {} --wait", file.display())).await?;
     assert!(
         !output.contains("VOLUME")
             && output.contains("uploaded 0 of 2 layers")
@@ -170,6 +172,6 @@ async fn status_shows_the_commit_in_the_label() -> Result<()> {
         expect_exit(&fixture, &outside_ci, 0, &format!("push {saved} --wait"), (0, "")).await?;
         wait_for_output(&fixture, "status", &format!("commit: {commit}")).await?;
     }
-    assert_eq!(fixture.history_at(0).await?.len(), 1, "the label is no part of the release id");
+    assert_eq!(fixture.history_at(0).await?.len(), 1, "the label should not affect the release id");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _};
 use anyhow::Result;
 use ociimage::fake::{EntryType, Layer};
 use serde_json::json;
-use tests::{AgentCommand, TestFleet, run_ok, poll_until};
+use tests::{AgentCommand, TestFleet, poll_until, run_ok};
 
 use crate::fixture::{HEADLESS, completed, deploy, image, inside, sh, start};
 
@@ -76,7 +76,8 @@ async fn unpacked_tree_matches_umoci() -> Result<()> {
             && !fixture.dir().join("escaped").exists()
     );
     let inodes =
-        inside(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l").await?;
+        inside(&fixture, "ls /t/device 2> /dev/null; stat -c %i /t/original /t/second | uniq | wc -l")
+            .await?;
     assert_eq!(inodes, "1\n");
     Ok(())
 }

@@ -49,7 +49,7 @@ impl Browser {
         let wanted =
             json!({ "goog:chromeOptions": { "args": FLAGS }, "goog:loggingPrefs": { "browser": "SEVERE" } });
         let session = browser.call("", json!({ "capabilities": { "alwaysMatch": wanted } })).await?;
-        browser.session += &format!("/{}", session["sessionId"].as_str().context("a session id")?);
+        browser.session += &format!("/{}", session["sessionId"].as_str().context("missing session id")?);
         browser.visit(url).await?;
         Ok(browser)
     }
@@ -81,13 +81,14 @@ impl Browser {
     }
 
     pub(crate) async fn until(&self, condition: &str) -> Result<()> {
-        let met = poll_until(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
+        let met =
+            poll_until(condition, async || self.eval(condition).await.ok().filter(|it| *it == true)).await;
         let text = self.eval("document.body.innerText").await?;
         met.map(drop).with_context(|| format!("the page shows: {}", text.as_str().unwrap_or_default()))
     }
 
     /// Waits until an element is visible and has the text.
-    pub(crate) async fn shows(&self, selector: &str, text: &str) -> Result<()> {
+    pub(crate) async fn wait_for_text(&self, selector: &str, text: &str) -> Result<()> {
         self.until(&format!(
             "$$({selector:?}).some(it => it.checkVisibility() && it.innerText.includes({text:?}))"
         ))
@@ -112,7 +113,7 @@ impl Browser {
     /// Saves screenshots if `UI_SCREENSHOTS` names a directory.
     pub(crate) async fn inspect(&self, name: &str) -> Result<()> {
         let log = self.call("/se/log", json!({ "type": "browser" })).await?;
-        ensure!(log.as_array().context("a log")?.iter().all(|it| it["source"] == "network"), "{log}");
+        ensure!(log.as_array().context("missing log")?.iter().all(|it| it["source"] == "network"), "{log}");
         for (variant, width, theme) in
             [("phone", 375, "light"), ("dark", 1200, "dark"), ("light", 1200, "light")]
         {
@@ -139,9 +140,9 @@ impl Browser {
         let picture = self
             .devtools("Page.captureScreenshot", json!({ "clip": clip, "captureBeyondViewport": true }))
             .await?;
-        fs::write(file, BASE64_STANDARD.decode(picture["data"].as_str().context("a picture")?)?)?;
+        fs::write(file, BASE64_STANDARD.decode(picture["data"].as_str().context("missing screenshot")?)?)?;
         let html = self.eval("'<!DOCTYPE html>' + $('html').outerHTML").await?;
-        Ok(fs::write(file.with_extension("html"), html.as_str().context("the HTML")?)?)
+        Ok(fs::write(file.with_extension("html"), html.as_str().context("missing HTML")?)?)
     }
 }
 

@@ -31,14 +31,14 @@ fn failing(output: &str) -> Recipe {
 /// Runs a command in a shell without the variables that point the CLI at the fleet.
 async fn paste(fixture: &TestFleet, command: &str) -> Result<()> {
     let mut shell = tokio::process::Command::new("/bin/sh");
-    shell.env_clear().env("PATH", fixture.agent_program().parent().context("a folder")?);
+    shell.env_clear().env("PATH", fixture.agent_program().parent().context("missing folder")?);
     let output = shell.args(["-c", command]).output().await?;
     assert!(output.status.success(), "{command}: {output:?}");
     Ok(())
 }
 
 fn signal(page: &Page, signal: Signal) -> Result<()> {
-    let pid = page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("a process id")?;
+    let pid = page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("invalid process id")?;
     Ok(kill_process(pid, signal)?)
 }
 
@@ -46,21 +46,22 @@ fn signal(page: &Page, signal: Signal) -> Result<()> {
 async fn good_rollout_is_followed_by_keyboard() -> Result<()> {
     let (fixture, _) = TestFleet::serving(5).await?;
     let (_page, browser) = open(&fixture, "").await?;
-    browser.shows("h1", "All services are healthy").await?;
+    browser.wait_for_text("h1", "All services are healthy").await?;
     browser.inspect("overview").await?;
     browser.press(&[TAB, TAB, ENTER]).await?;
-    browser.shows("h1", "web is healthy").await?;
+    browser.wait_for_text("h1", "web is healthy").await?;
 
-    let release = fixture.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
+    let release =
+        fixture.release(&Recipe { start_ms: 1_500, migrate_ms: 1_500, ..Recipe::good("second") })?;
     let file = fixture.dir().join("policy.toml");
     fs::write(&file, "max_unavailable = 2\nsoak = '3s'")?;
     tests::run_ok(&fixture, &[0], &format!("push {release} web --by engineer --policy {}", file.display()))
         .await?;
-    browser.shows("h1", "web is being updated").await?;
-    browser.shows("#waits", "No action needed").await?;
+    browser.wait_for_text("h1", "web is being updated").await?;
+    browser.wait_for_text("#waits", "No action needed").await?;
     browser.until("3 < $$('.bar.probing').length").await?;
     browser.inspect("rolling").await?;
-    browser.shows("#history tbody tr:first-child", "Completed").await?;
+    browser.wait_for_text("#history tbody tr:first-child", "Completed").await?;
     browser.until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1").await?;
     browser.inspect("completed").await
 }
@@ -69,11 +70,12 @@ async fn good_rollout_is_followed_by_keyboard() -> Result<()> {
 async fn first_push_shows_reason_backup_and_step_colours() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     let service = "[service.web]\nbefore_migrate = ['/bin/sh', '-c', 'sleep 1; echo backup-1']";
-    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config).replace("[service.web]", service)?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace("[service.web]", service)?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     let (_page, browser) = open(&fixture, "services/web").await?;
-    browser.shows("h1", "web is not deployed yet").await?;
+    browser.wait_for_text("h1", "web is not deployed yet").await?;
     browser.inspect("not-deployed").await?;
 
     let release = fixture.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
@@ -81,9 +83,9 @@ async fn first_push_shows_reason_backup_and_step_colours() -> Result<()> {
     let reason = "Add the orders table, for the new checkout";
     let pushed = fixture.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
     assert!(pushed.status.success(), "{pushed:?}");
-    browser.shows("#history", "Completed").await?;
-    browser.shows("#history .wide", reason).await?;
-    browser.shows("#facts", "backup-1").await?;
+    browser.wait_for_text("#history", "Completed").await?;
+    browser.wait_for_text("#history .wide", reason).await?;
+    browser.wait_for_text("#facts", "backup-1").await?;
     let colours = "['staging', 'backup', 'migrating', 'preparing'].map(it => getComputedStyle($(`.bar.${it} rect`)).fill)";
     browser.until(&format!("new Set({colours}).size == 4")).await?;
     browser.inspect("schema").await
@@ -95,17 +97,17 @@ async fn halted_rollout_is_ended_by_the_copied_command() -> Result<()> {
     let (_page, browser) = open(&fixture, "services/web").await?;
     let release = fixture.release(&failing("error: DATABASE_URL is not set"))?;
     fixture.push(&release, Policy { on_failure: OnFailure::Pause.into(), ..policy() }).await?;
-    browser.shows("h1", "web needs action").await?;
-    browser.shows("#failures pre", "DATABASE_URL").await?;
-    browser.shows("#hosts", "Update failed").await?;
+    browser.wait_for_text("h1", "web needs action").await?;
+    browser.wait_for_text("#failures pre", "DATABASE_URL").await?;
+    browser.wait_for_text("#hosts", "Update failed").await?;
     browser.inspect("halted").await?;
 
     browser.press(&[TAB, TAB, ENTER]).await?;
-    browser.shows("#toast", "Copied").await?;
+    browser.wait_for_text("#toast", "Copied").await?;
     let command = browser.clipboard().await?;
     assert!(command.starts_with("deployinator abort "), "{command}");
     paste(&fixture, &command).await?;
-    browser.shows("h1", "web is healthy").await
+    browser.wait_for_text("h1", "web is healthy").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,10 +115,10 @@ async fn rolled_back_rollout_shows_its_output_as_text() -> Result<()> {
     let (fixture, _) = TestFleet::serving(3).await?;
     let (page, browser) = open(&fixture, "services/web").await?;
     let push = fixture.push(&fixture.release(&failing(MARKUP))?, policy()).await?;
-    browser.shows("#rollout", "Rolled back").await?;
-    browser.shows("#facts", "Quarantined").await?;
+    browser.wait_for_text("#rollout", "Rolled back").await?;
+    browser.wait_for_text("#facts", "Quarantined").await?;
     browser.visit(&format!("{}services/web/r{}", page.url, push.rollout)).await?;
-    browser.shows("#failures pre", MARKUP).await?;
+    browser.wait_for_text("#failures pre", MARKUP).await?;
     browser.until("!$('main img') && $$('line.failure').length == 1").await?;
     browser.inspect("rolled-back").await
 }
@@ -126,20 +128,20 @@ async fn lost_majority_and_disconnection_are_shown() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let (page, browser) = open(&fixture, "").await?;
     fixture.fleet.kill(0)?;
-    browser.shows("#attention-web", "h1").await?;
+    browser.wait_for_text("#attention-web", "h1").await?;
     fixture.fleet.kill(1)?;
-    browser.shows("#outage", "The fleet has no majority").await?;
-    browser.shows("#outage .command", "--lost h1 h2").await?;
+    browser.wait_for_text("#outage", "The fleet has no majority").await?;
+    browser.wait_for_text("#outage .command", "--lost h1 h2").await?;
     browser.until("document.title.startsWith('Unknown')").await?;
     browser.inspect("no-majority").await?;
     let preview = browser.eval("$('#outage code').textContent").await?;
-    paste(&fixture, preview.as_str().context("a command")?).await?;
+    paste(&fixture, preview.as_str().context("missing command")?).await?;
     fixture.fleet.start(0)?;
     fixture.fleet.start(1)?;
-    browser.shows("h1", "healthy").await?;
+    browser.wait_for_text("h1", "healthy").await?;
 
     signal(&page, Signal::STOP)?;
-    browser.shows("#disconnected", "out of date").await?;
+    browser.wait_for_text("#disconnected", "out of date").await?;
     browser.inspect("disconnected").await?;
     signal(&page, Signal::CONT)?;
     browser.until("$('#disconnected').hidden").await
@@ -157,17 +159,17 @@ async fn other_services_deployer_can_view_a_crash_loop() -> Result<()> {
     demo::trust::person("bob", &bob)?;
     let page = Page::start(fixture.fleet.cli(), &["--no-open", "--tls", &bob.to_string_lossy()]).await?;
     let browser = Browser::open(&format!("{}services/web", page.url)).await?;
-    browser.shows("footer", "bob, deployer of api").await?;
+    browser.wait_for_text("footer", "bob, deployer of api").await?;
 
     fs::write(broken, "")?;
     for pid in fixture.pids().await?.into_values() {
-        kill_process(Pid::from_raw(pid.cast_signed()).context("a process id")?, Signal::KILL)?;
+        kill_process(Pid::from_raw(pid.cast_signed()).context("invalid process id")?, Signal::KILL)?;
     }
-    browser.shows("h1", "web is down").await?;
-    browser.shows("#attention-web", "You can only view web").await?;
-    browser.shows("#attention-web", "web is failing on h1, h2, h3.").await?;
-    browser.shows("#crashes", "h1 left service").await?;
-    browser.shows("#activity", "out of service: ").await?;
+    browser.wait_for_text("h1", "web is down").await?;
+    browser.wait_for_text("#attention-web", "You can only view web").await?;
+    browser.wait_for_text("#attention-web", "web is failing on h1, h2, h3.").await?;
+    browser.wait_for_text("#crashes", "h1 left service").await?;
+    browser.wait_for_text("#activity", "out of service: ").await?;
     browser.inspect("down").await
 }
 
@@ -185,13 +187,13 @@ async fn browser_gets_a_private_file_instead_of_the_token() -> Result<()> {
     let file = poll_until("the browser is started", arguments).await?;
     assert_eq!(fs::metadata(&file)?.permissions().mode() & 0o777, 0o600);
     let browser = Browser::open(&format!("file://{file}")).await?;
-    browser.shows("#services", "web").await?;
+    browser.wait_for_text("#services", "web").await?;
 
-    let port = page.url.parse::<hyper::Uri>()?.port_u16().context("a port")?;
+    let port = page.url.parse::<hyper::Uri>()?.port_u16().context("missing port")?;
     tests::expect_exit(&fixture, &[], 0, &format!("ui --port {port}"), (64, "choose another --port")).await?;
     // To the script, this is how another program on the same port looks.
     browser.eval("$('html').dataset.instance = 'other'").await?;
-    browser.shows("#disconnected", "out of date").await?;
+    browser.wait_for_text("#disconnected", "out of date").await?;
 
     signal(&page, Signal::INT)?;
     assert!(page.process.wait().await?.success() && !fs::exists(file)?);

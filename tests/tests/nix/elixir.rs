@@ -9,7 +9,9 @@ use demo::{
 };
 use localbalancer::{GroupOptions, TargetState};
 use rustix::process::{Pid, Signal};
-use tests::{AgentCommand, TestFleet, THINK_TIME, run_ok, expect_exit, http, wait_for_output, signal, poll_until};
+use tests::{
+    AgentCommand, THINK_TIME, TestFleet, expect_exit, http, poll_until, run_ok, signal, wait_for_output,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -34,7 +36,7 @@ async fn start_host(nix: &TestNix) -> Result<TestFleet> {
     let services = format!("instances = 2\nbeside = {BESIDE_PORT}\n{user}[service.worker]\n{user}");
     let mut fixture = TestFleet::with_service_config(1, &services).await?;
     let options = GroupOptions { health_path: "/up".into(), ..GroupOptions::default() };
-    fixture.balancer.as_ref().context("a balancer")?.configure(SERVICE, options);
+    fixture.balancer.as_ref().context("missing balancer")?.configure(SERVICE, options);
 
     let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     let store = format!(
@@ -71,13 +73,13 @@ async fn rpc(fixture: &TestFleet, service: &str, expression: &str) -> Result<Str
 fn listening(pid: &str) -> Result<Vec<SocketAddr>> {
     let sockets = String::from_utf8(Command::new("ss").args(["-Hltnp"]).output()?.stdout)?;
     let own = sockets.lines().filter(|line| line.contains(&format!("pid={pid},")));
-    own.map(|line| Ok(line.split_whitespace().nth(3).context("an address")?.parse()?)).collect()
+    own.map(|line| Ok(line.split_whitespace().nth(3).context("missing address")?.parse()?)).collect()
 }
 
 async fn finishes_a_request_after_sigterm(fixture: &TestFleet) -> Result<()> {
     let port = rpc(fixture, "web", "Application.get_env(:shop,:port)").await?.parse()?;
     let address = SocketAddr::new(fixture.fleet.agents[0].address.ip(), port);
-    let pid = Pid::from_raw(rpc(fixture, "web", "System.pid()").await?.parse()?).context("a pid")?;
+    let pid = Pid::from_raw(rpc(fixture, "web", "System.pid()").await?.parse()?).context("missing pid")?;
     let mut open = TcpStream::connect(address).await?;
     open.write_all(b"POST / HTTP/1.1\r\ncontent-length: 2\r\n\r\na").await?;
     // Connections are accepted in order, so the open one has been accepted once this is answered.
@@ -99,13 +101,14 @@ async fn elixir_example_fails_no_request() -> Result<()> {
     let good = build(&nix, "1.0.1", &[]);
     let broken = build(&nix, "1.0.2", &["--arg", "broken", "true"]);
     let fixture = start_host(&nix).await?;
-    let balancer = fixture.balancer.as_ref().context("a balancer")?;
+    let balancer = fixture.balancer.as_ref().context("missing balancer")?;
     let front = balancer.data_address();
 
     run_ok(&fixture, &[0], &format!("push {plain} --wait")).await?;
     assert_eq!(http(front, "GET /").await?.1, "shop 1.0.0 secret=present\n");
 
-    let options = LoadOptions { long_workers: 0, upload_workers: 0, think: THINK_TIME, ..LoadOptions::new(front) };
+    let options =
+        LoadOptions { long_workers: 0, upload_workers: 0, think: THINK_TIME, ..LoadOptions::new(front) };
     let load = Load::start_for_test(options);
     let pushed = run_ok(&fixture, &[0], &format!("push {good} --wait")).await?;
     // The test's host has a port of its own.
@@ -118,7 +121,8 @@ async fn elixir_example_fails_no_request() -> Result<()> {
     // The same release runs on both sides, and shares its writable folder.
     run_ok(&fixture, &[0], "restart --service web --wait").await?;
     let port = SERVICE_PORT.to_string();
-    let is_new = async || rpc(&fixture, "web", "System.get_env(\"PORT\")").await.ok().filter(|it| *it == port);
+    let is_new =
+        async || rpc(&fixture, "web", "System.get_env(\"PORT\")").await.ok().filter(|it| *it == port);
     poll_until("rpc reaches the new process", is_new).await?;
 
     expect_exit(&fixture, &[], 0, &format!("push {broken} --wait"), (1, "503")).await?;

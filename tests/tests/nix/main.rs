@@ -4,10 +4,10 @@
 #[allow(dead_code)]
 mod caches;
 mod elixir;
+mod nixos;
 #[path = "../../../crates/adapters/nixstore/tests/real/test_nix.rs"]
 #[allow(dead_code)]
 mod test_nix;
-mod nixos;
 mod uploads;
 
 use std::{collections::BTreeSet, fs, ops::Deref};
@@ -15,8 +15,8 @@ use std::{collections::BTreeSet, fs, ops::Deref};
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{fleet::Programs, reaper};
-use test_nix::{TestNix, Recipe};
-use tests::{WAIT_TIMEOUT, TestFleet, exit_of, next_of, policy, web, with_own_mounts};
+use test_nix::{Recipe, TestNix};
+use tests::{TestFleet, WAIT_TIMEOUT, exit_of, next_of, policy, web, with_own_mounts};
 
 /// On drop, kills the processes that run from this Nix store, which the fleet fixture does not know about.
 /// Create it before the fixture, so that agents and keepers are stopped first.
@@ -77,18 +77,18 @@ async fn store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
     let runs = nix.path("runs");
     let first = nix.offer(&recipe(&runs)?);
     let push = fixture.push(&first, policy()).await?;
-    let release = push.release.clone().context("a release")?;
+    let release = push.release.clone().context("missing release")?;
     ensure!(first.ends_with(&release.id) && release.migrates, "{release:?} does not match {first}");
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    assert_eq!(fs::read_to_string(&runs)?, "run\n", "the migration was run once");
+    assert_eq!(fs::read_to_string(&runs)?, "run\n", "the migration should run once");
     fixture.all_on(&release.id).await?;
     let served: BTreeSet<String> = fixture.answers().await?.into_iter().collect();
     assert_eq!(served, BTreeSet::from([release.id.clone()]));
     let roots = nix.run("nix-store", &["--query", "--roots", &first]);
     for agent in &fixture.fleet.agents {
         let root = agent.state.join("nix/roots").join(&release.id);
-        assert!(roots.contains(root.to_str().context("a path")?), "{} is not in {roots}", root.display());
+        assert!(roots.contains(root.to_str().context("missing path")?), "{} is not in {roots}", root.display());
     }
     Ok(())
 }
@@ -109,7 +109,7 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
     push.args(["--git-rev", "1a2b3c4", "--ci-run", "https://ci.example.com/77", "--author", "ann"]);
     let output = push.output().await?;
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    fixture.all_on(first.rsplit('/').next().context("a name")?).await?;
+    fixture.all_on(first.rsplit('/').next().context("missing name")?).await?;
 
     let built = format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{"out":"{second}"}}}}]"#);
     let json = nix.path("built.json");
@@ -118,7 +118,7 @@ async fn push_accepts_result_links_and_build_json() -> Result<()> {
     push.args(["push", "-", "--service", "web", "--wait"]).stdin(fs::File::open(&json)?);
     let output = push.output().await?;
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    fixture.all_on(second.rsplit('/').next().context("a name")?).await?;
+    fixture.all_on(second.rsplit('/').next().context("missing name")?).await?;
 
     let git_rev = |provenance: &v1::Provenance| provenance.git_rev.clone();
     let history = fixture.history_at(0).await?;
@@ -137,13 +137,13 @@ async fn unfetchable_source_is_rejected_at_push() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = formed(&nix, 1).await?;
     let none = format!("{}/00000000000000000000000000000000-none", nix.store_dir().display());
-    for (source, words, next) in [
+    for (source, expected, next) in [
         ("/srv/web", "is not a store path", "./result"),
         (none.as_str(), "is not in any cache that this host uses (file:///", "nix copy --to"),
     ] {
         let refused = fixture.push_at(0, source, None).await?.expect_err("the push should be refused");
         assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
-        assert!(refused.message().contains(words), "{refused:?}");
+        assert!(refused.message().contains(expected), "{refused:?}");
         assert!(next_of(&refused).is_some_and(|text| text.contains(next)), "{refused:?}");
     }
     Ok(())
@@ -157,14 +157,17 @@ async fn status_shows_staging_progress() -> Result<()> {
     let mut fixture = formed_with(&nix, 1, &cache).await?;
     let path = nix.offer(&Recipe { pad: 16, ..recipe(&nix.path("runs"))? });
     let push = fixture.push(&path, policy()).await?;
-    let release = push.release.clone().context("a release")?.id;
-    let progress = |status: &v1::StatusResponse| web(status).and_then(|web| web.hosts.first()?.staging.clone());
-    let has_begun = |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > 0);
+    let release = push.release.clone().context("missing release")?.id;
+    let progress =
+        |status: &v1::StatusResponse| web(status).and_then(|web| web.hosts.first()?.staging.clone());
+    let has_begun =
+        |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > 0);
     let first = fixture.fleet.wait_for("the host reports progress", WAIT_TIMEOUT, has_begun).await?;
-    let first = progress(&first).context("staging progress")?;
+    let first = progress(&first).context("missing staging progress")?;
     ensure!(first.release == release && first.paths == 1 && first.bytes >= 16 << 20, "{first:?}");
-    let has_advanced =
-        |status: &v1::StatusResponse| progress(status).is_some_and(|staging| staging.bytes_done > first.bytes_done);
+    let has_advanced = |status: &v1::StatusResponse| {
+        progress(status).is_some_and(|staging| staging.bytes_done > first.bytes_done)
+    };
     let further = fixture.fleet.wait_for("staging advances", WAIT_TIMEOUT, has_advanced).await?;
     let text = tokio::process::Command::from(fixture.fleet.cli()).arg("status").output().await?;
     let text = String::from_utf8_lossy(&text.stdout).into_owned();
@@ -192,7 +195,7 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         let disk = nix.path("nix");
         let mut mount = std::process::Command::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", "size=200m", "tmpfs"]).arg(&disk).status()?;
-        ensure!(mounted.success(), "mount ended with {mounted}");
+        ensure!(mounted.success(), "mount exited with {mounted}");
         fs::create_dir_all(nix.store_dir())?;
         let folder = nix.path("cache");
         let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
@@ -207,9 +210,9 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
         fixture.fleet.wait_for("the fetch has begun", WAIT_TIMEOUT, begun).await?;
         let filler = disk.join("filler");
         fill(&filler)?;
-        let reports = |status: &v1::StatusResponse, words: &str| {
+        let reports = |status: &v1::StatusResponse, expected: &str| {
             let trouble = web(status).and_then(|web| web.hosts.first()?.stage_trouble.clone());
-            trouble.is_some_and(|trouble| trouble.contains(words))
+            trouble.is_some_and(|trouble| trouble.contains(expected))
         };
         let full = |status: &v1::StatusResponse| reports(status, "ran out of space during the fetch");
         fixture.fleet.wait_for("the host reports a full disk", WAIT_TIMEOUT, full).await?;
@@ -227,7 +230,8 @@ async fn full_disk_holds_staging_until_space_is_freed() -> Result<()> {
 async fn store_paths_share_their_assets() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = formed(&nix, 1).await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     let mut folders = Vec::new();
     for name in ["one", "two"] {
         let script = format!(
@@ -248,7 +252,8 @@ async fn store_paths_share_their_assets() -> Result<()> {
 async fn job_runs_from_store_path() -> Result<()> {
     let nix = NixGuard(TestNix::new());
     let fixture = formed(&nix, 1).await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     let manifest =
         "version = 1\n[service.web]\n[job.report]\ncommand = [\"cat\", \"text\"]\nschedule = \"0 0 29 2 *\"";
     let script = format!("echo from the store > $out/text; echo '{manifest}' > $out/deployinator.toml");

@@ -53,7 +53,7 @@ impl NixosFixture {
         let nix = TestNix::new();
         let agent = Programs::find()?.agent;
         fs::create_dir(nix.path("programs"))?;
-        std::os::unix::fs::symlink(agent.parent().context("a folder")?, nix.path("programs/bin"))?;
+        std::os::unix::fs::symlink(agent.parent().context("missing folder")?, nix.path("programs/bin"))?;
         let units = nix.path("programs/lib/systemd/system");
         fs::create_dir_all(&units)?;
         tests::copy_system_units(Path::new(&units))?;
@@ -83,14 +83,15 @@ impl NixosFixture {
         let mut found = None;
         for library in &self.libraries {
             let args = ["--eval", "--strict", "--json", "--read-write-mode", "-A", attribute];
-            let value = serde_json::from_str(&stdout_of(self.run("nix-instantiate", library, module, &args))?)?;
+            let value =
+                serde_json::from_str(&stdout_of(self.run("nix-instantiate", library, module, &args))?)?;
             ensure!(
                 found.is_none() || found.as_ref() == Some(&value),
                 "{library}: {value:#} is not {found:#?}"
             );
             found = Some(value);
         }
-        found.context("a library")
+        found.context("missing library")
     }
 
     /// Builds an attribute of the host's configuration, and returns its store path.
@@ -107,7 +108,7 @@ impl NixosFixture {
     }
 
     /// Checks that the configuration file does not build with any library, and that the error has these words.
-    fn refuses(&self, module: &str, expected: &[&str]) -> Result<()> {
+    fn assert_refused(&self, module: &str, expected: &[&str]) -> Result<()> {
         for library in &self.libraries {
             let output = self.run("nix-build", library, module, &["--no-out-link", "-A", FILE]);
             let stderr = String::from_utf8_lossy(&output.stderr);
@@ -152,11 +153,11 @@ fn module_writes_valid_config_and_uses_packaged_units() -> Result<()> {
     let units = fixture.evaluated(&module, "systemd.services")?;
     let agent = &units["deployinatord"];
     assert_eq!(agent["wantedBy"], json!(["multi-user.target"]));
-    let path = agent["path"].as_array().context("packages")?;
+    let path = agent["path"].as_array().context("missing packages")?;
     let names: Vec<_> =
         path.iter().filter_map(|package| package.as_str()?.rsplit(['-', '/']).next()).collect();
     assert_eq!(names, ["programs", "nix", "openssh", "nftables"]);
-    assert_eq!(agent["restartTriggers"], json!([file]), "another configuration restarts the agent");
+    assert_eq!(agent["restartTriggers"], json!([file]), "a configuration change should restart the agent");
     assert_eq!(agent["stopIfChanged"], false);
     let holder = &units["deployinator-services"];
     assert_eq!(
@@ -208,7 +209,7 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
     let out = fixture.nix.path("out");
     let mut install = std::process::Command::new("sh");
     install
-        .args(["-euc", package["postInstall"].as_str().context("a script")?])
+        .args(["-euc", package["postInstall"].as_str().context("missing script")?])
         .env("out", &out)
         .current_dir(ROOT);
     stdout_of(install.output()?)?;
@@ -223,9 +224,9 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
         units += 1;
     }
     assert_eq!(units, 2);
-    for source in package["src"].as_array().context("files")? {
-        let source = source.as_str().context("a path")?;
-        ensure!(Path::new(source).exists(), "{source} is not there");
+    for source in package["src"].as_array().context("missing files")? {
+        let source = source.as_str().context("missing path")?;
+        ensure!(Path::new(source).exists(), "{source} does not exist");
     }
     Ok(())
 }
@@ -234,7 +235,7 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
 fn checked(fixture: &NixosFixture, module: &str, name: &str, other: &str) -> Result<[Output; 2]> {
     let folder = fixture.nix.path("etc/deployinator");
     fs::create_dir_all(&folder)?;
-    fs::copy(fixture.evaluated(module, FILE)?.as_str().context("a path")?, folder.join("10-nixos.toml"))?;
+    fs::copy(fixture.evaluated(module, FILE)?.as_str().context("missing path")?, folder.join("10-nixos.toml"))?;
     let agent = Programs::find()?.agent;
     let check = || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
     let alone = check()?;
@@ -266,15 +267,16 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
     };
     let refusal = fixture.evaluated(&module(""), FILE).expect_err("an admin is required");
     assert!(refusal.to_string().contains("has no admin"), "{refusal}");
-    for (given, expected) in [
+    for (module_args, expected) in [
         ("", r#""tls" = "aws""#),
         ("insecure = true;", r#""insecure" = true"#),
         (r#"ca = "/ca.crt";"#, r#""ca" = "/ca.crt", "tls" = "aws""#),
         (r#"tls = [ "aws" "/tls" ];"#, r#""tls" = ["aws", "/tls"]"#),
     ] {
         // The admin may be in the other file.
-        let more = format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {given} }};");
-        let written = fs::read_to_string(fixture.evaluated(&module(&more), FILE)?.as_str().context("a path")?)?;
+        let more = format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};");
+        let written =
+            fs::read_to_string(fixture.evaluated(&module(&more), FILE)?.as_str().context("missing path")?)?;
         assert!(written.contains(&format!("\"transport\" = {{ {expected} }}")), "{written}");
     }
     Ok(())
@@ -304,7 +306,7 @@ fn vm_test_hosts_have_valid_configuration() -> Result<()> {
 #[test]
 fn vm_test_signs_its_system_pushes() -> Result<()> {
     let test = fs::read_to_string(Path::new(ROOT).join("nixos/test-releases.sh"))?;
-    let push = test.lines().find(|line| line.contains("deployinator system push")).context("a push")?;
+    let push = test.lines().find(|line| line.contains("deployinator system push")).context("missing push")?;
     assert!(push.contains("--nix-key"), "{push}");
     Ok(())
 }
@@ -315,7 +317,7 @@ fn documented_examples_evaluate() -> Result<()> {
     let page = fs::read_to_string(Path::new(ROOT).join("docs/reference/nixos.md"))?;
     let example = |with: &str| {
         let mut blocks = page.split("```nix\n").skip(1).filter_map(|rest| rest.split("```").next());
-        blocks.find(|block| block.contains(with)).with_context(|| format!("an example with {with}"))
+        blocks.find(|block| block.contains(with)).with_context(|| format!("missing example with {with}"))
     };
     let fleet = format!("{{ imports = [ {ROOT}/nixos ({}) ]; }}", example("settings = {")?);
     fixture.built(&fleet, FILE)?;
@@ -324,8 +326,8 @@ fn documented_examples_evaluate() -> Result<()> {
     // Terraform opens ports in the security group only, so the host's firewall must not close them.
     fs::create_dir(fixture.nix.path("virtualisation"))?;
     fs::write(fixture.nix.path("virtualisation/amazon-image.nix"), "{ }")?;
-    let given = format!("inherit deployinator; modulesPath = \"{}\";", text(&fixture.nix.path("")));
-    let for_terraform = format!("let {flake}; in ({}) {{ {given} }}", example("amazon-image.nix")?);
+    let module_args = format!("inherit deployinator; modulesPath = \"{}\";", text(&fixture.nix.path("")));
+    let for_terraform = format!("let {flake}; in ({}) {{ {module_args} }}", example("amazon-image.nix")?);
     assert_eq!(fixture.evaluated(&for_terraform, "networking.firewall.enable")?, json!(false));
 
     let example = example("services.deployinator.builder")?;
@@ -371,7 +373,7 @@ fn invalid_settings_fail_the_build_with_advice() -> Result<()> {
         (with("service.web.prot = 1;"), ["service.web.prot", "unknown key"]),
         (with("service.api.port = \"8081\";"), ["service.api.port", "must be a whole number"]),
     ] {
-        fixture.refuses(&module, &expected)?;
+        fixture.assert_refused(&module, &expected)?;
     }
     // A trusted user passes the module's assertions.
     let trusted = format!("{other_user} nix.settings.trusted-users = [ \"web\" ];");

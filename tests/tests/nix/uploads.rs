@@ -4,18 +4,20 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
-use tests::{AgentCommand, TestFleet, answer, run_ok, expect_exit, wait_for_output, with_own_mounts, poll_until};
+use tests::{
+    AgentCommand, TestFleet, answer, expect_exit, poll_until, run_ok, wait_for_output, with_own_mounts,
+};
 
 use crate::{
     NixGuard,
-    test_nix::{TestNix, Recipe},
+    test_nix::{Recipe, TestNix},
 };
 
 const PAGE: &str = include_str!("../../../docs/examples/nix-without-ci.md");
 
 fn block(language: &str) -> Result<&'static str> {
-    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).context("the start of a block")?;
-    Ok(rest.split_once("```").context("the end of the block")?.0)
+    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).context("missing start of a block")?;
+    Ok(rest.split_once("```").context("missing end of the block")?.0)
 }
 
 /// Gives a host the page's settings and an empty store, and starts it.
@@ -24,12 +26,10 @@ fn start_host(fixture: &mut TestFleet, nix: &TestNix, number: usize) -> Result<(
     let settings = block("toml")?
         .replace("builder-1:…", &nix.key)
         .replace("/etc/deployinator/allowed_signers", &signers);
-    let (store, service) = settings.split_once("\n\n").context("two tables")?;
+    let (store, service) = settings.split_once("\n\n").context("expected two tables")?;
     let config = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[number].config);
-    config.replace(
-        "[store]\nkind = \"directory\"",
-        &format!("{store}\nstore_dir = {:?}", nix.store_dir()),
-    )?;
+    config
+        .replace("[store]\nkind = \"directory\"", &format!("{store}\nstore_dir = {:?}", nix.store_dir()))?;
     config.replace("[service.web]", service)?;
     let script = format!("mount -t tmpfs tmpfs {:?} && exec \"$@\"", nix.path("nix"));
     fixture.fleet.agents[number].wrapper =
@@ -41,7 +41,7 @@ fn start_host(fixture: &mut TestFleet, nix: &TestNix, number: usize) -> Result<(
 async fn on_builder(fixture: &TestFleet, nix: &TestNix, script: &str) -> Result<String> {
     let cli: Command = fixture.fleet.cli();
     let mut shell = tokio::process::Command::from(nix.command("sh"));
-    let programs = Path::new(cli.get_program()).parent().context("a folder")?;
+    let programs = Path::new(cli.get_program()).parent().context("missing folder")?;
     shell.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
     shell.env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));
     let output = shell.args(["-ec", script]).current_dir(nix.path("home")).output().await?;

@@ -28,11 +28,12 @@ async fn checks_with_a_proxy_header_allow_a_rollout() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_names_the_sender_of_unsupported_checks() -> Result<()> {
+async fn status_reports_the_sender_of_unsupported_checks() -> Result<()> {
     let site = Site::start(Setup::haproxy_beside()).await?;
     for (options, cause) in [("check-ssl verify none", "a TLS handshake"), ("check-proto h2", "HTTP/2")] {
         reconfigure(&site, options).await?;
-        wait_for_output(&site.fixture, "status", &format!("{} sent {cause}", site.proxy.address.ip())).await?;
+        wait_for_output(&site.fixture, "status", &format!("{} sent {cause}", site.proxy.address.ip()))
+            .await?;
     }
     Ok(())
 }

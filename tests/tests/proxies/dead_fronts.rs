@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use api::v1::HostPhase;
-use tests::{TestFleet, run_ok, wait_for_output, poll_until};
+use tests::{TestFleet, poll_until, run_ok, wait_for_output};
 
 use crate::{
     proxy::{Kind, Proxy},
@@ -29,7 +29,8 @@ async fn serving(
     after: &str,
 ) -> Result<(TestFleet, Vec<Proxy>, Receiver)> {
     let receiver = Receiver::up(|_, _| Some(200))?;
-    let mut fixture = TestFleet::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
+    let mut fixture =
+        TestFleet::headless(hosts, &receiver.webhook("team").replace("'1s'", &format!("{after:?}")))?;
     let from: Vec<_> =
         fixture.fleet.agents[..fronts].iter().map(|it| format!("{}/32", it.address.ip())).collect();
     let table = format!(
@@ -63,8 +64,9 @@ fn alarms(receiver: &Receiver) -> usize {
     messages.iter().filter(|it| it["data"]["title"].to_string().contains(SILENT)).count()
 }
 
-async fn recovers(fixture: &TestFleet) -> Result<()> {
-    let is_healthy = async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
+async fn wait_for_recovery(fixture: &TestFleet) -> Result<()> {
+    let is_healthy =
+        async || run_ok(fixture, &[0], "status --check").await.ok().filter(|it| !it.contains(SILENT));
     poll_until("the notice is gone", is_healthy).await.map(drop)
 }
 
@@ -78,7 +80,7 @@ async fn restart_agents(fixture: &mut TestFleet) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_front_is_blamed_instead_of_the_service() -> Result<()> {
+async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
     // With slow checks, a host can be out before the notice appears. The default `after` covers that too.
     let (fixture, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
     drop(fronts);
@@ -92,7 +94,7 @@ async fn only_front_is_blamed_instead_of_the_service() -> Result<()> {
         ensure!(!text.contains("deployinator logs") && !text.contains("deployinatord check"), "{text}");
     }
     let _front = start_front(&fixture, 0).await?;
-    recovers(&fixture).await?;
+    wait_for_recovery(&fixture).await?;
     receiver.gets("web is up again").await?;
     assert_eq!(alarms(&receiver), 1);
     Ok(())
@@ -104,8 +106,8 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
     let traffic = Traffic::start(fronts[0].address);
     // This outlasts the time after which the leader sends a message, or ends a problem.
     let settle = async || {
-        traffic.flows().await?;
-        traffic.flows().await
+        traffic.wait_for_requests().await?;
+        traffic.wait_for_requests().await
     };
     fronts[1].reload().await?;
     restart_agents(&mut fixture).await?;
@@ -113,13 +115,14 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
     assert_eq!(alarms(&receiver), 0);
 
     fronts.pop();
-    let status = wait_for_output(&fixture, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
+    let status =
+        wait_for_output(&fixture, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
     ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
     ensure!(receiver.gets("Caddy on h2").await?.text.contains(START_CADDY));
     restart_agents(&mut fixture).await?;
     settle().await?;
     let spare = start_front(&fixture, 1).await?;
-    recovers(&fixture).await?;
+    wait_for_recovery(&fixture).await?;
     settle().await?;
     assert_eq!(alarms(&receiver), 1);
 
@@ -127,11 +130,11 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
     fixture.fleet.kill(1)?;
     receiver.gets("start h2, which is unreachable").await?;
     assert_eq!(alarms(&receiver), 2);
-    traffic.none_failed(1).await
+    traffic.assert_no_failures(1).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_balancer_is_named_by_its_address() -> Result<()> {
+async fn own_balancer_is_reported_by_address() -> Result<()> {
     let (fixture, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
     let cause = format!("the balancer at {} {SILENT}", fronts[0].address.ip());
     drop(fronts);
@@ -145,11 +148,11 @@ for_setups!(rollouts_survive_a_dead_front: caddy_fleet, caddy_beside);
 async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
     let mut site = Site::start(setup).await?;
     let survivor = start_front(&site.fixture, 0).await?;
-    let doomed = std::mem::replace(&mut site.proxy, survivor);
+    let old_proxy = std::mem::replace(&mut site.proxy, survivor);
     let upstreams = upstreams::from_snippets(setup.proxy, &site.fixture).await?;
     let traffic = site.traffic();
-    traffic.flows().await?;
-    drop(doomed);
+    traffic.wait_for_requests().await?;
+    drop(old_proxy);
     site.roll_out("without-it").await?;
 
     let mut rollout = site.push("it-returns", None).await?;
@@ -159,9 +162,9 @@ async fn rollouts_survive_a_dead_front(setup: Setup) -> Result<()> {
         Proxy::start(setup.proxy, &site.fixture.dir().join("returned"), address, &upstreams).await?;
     let returned_traffic = Traffic::start(address);
     ends_with(rollout, 0).await?;
-    returned_traffic.flows().await?;
+    returned_traffic.wait_for_requests().await?;
     for totals in returned_traffic.stop().await {
         ensure!(totals.failed == 0, "requests failed: {totals:#?}");
     }
-    traffic.none_failed(3).await
+    traffic.assert_no_failures(3).await
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use api::v1::HostPhase;
 use demo::{fleet::Agent, reaper, releases::Bad};
 use rustix::process::{Pid, Signal};
-use tests::{TestFleet, signal, web, poll_until};
+use tests::{TestFleet, poll_until, signal, web};
 
 use crate::{
     proxy::Kind,
@@ -16,13 +16,13 @@ use crate::{
 
 /// Calls `disturb` with a host's number: once between rollouts, then during a good and a bad rollout.
 /// Returns the reasons of all failed requests.
-async fn disturbed(
+async fn run_with_disturbance(
     mut site: Site,
     setup: Setup,
     mut disturb: impl AsyncFnMut(&mut Site, &Traffic, usize) -> Result<()>,
 ) -> Result<Vec<String>> {
     let traffic = site.traffic();
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     disturb(&mut site, &traffic, 0).await?;
 
     let phases = match setup.beside {
@@ -40,11 +40,11 @@ async fn disturbed(
         }
         ends_with(rollout, code).await?;
     }
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     Ok(traffic.stop().await.into_iter().flat_map(|totals| totals.reasons.into_keys()).collect())
 }
 
-fn none_failed(reasons: &[String]) -> Result<()> {
+fn assert_no_failures(reasons: &[String]) -> Result<()> {
     ensure!(reasons.is_empty(), "requests failed: {reasons:#?}");
     Ok(())
 }
@@ -59,12 +59,12 @@ async fn start_agent(fixture: &mut TestFleet, number: usize) -> Result<()> {
 
 for_setups!(agent_is_killed: haproxy_fleet, caddy_beside, nginx_beside);
 async fn agent_is_killed(setup: Setup) -> Result<()> {
-    let failures = disturbed(Site::start(setup).await?, setup, async |site, traffic, number| {
+    let failures = run_with_disturbance(Site::start(setup).await?, setup, async |site, traffic, number| {
         site.fixture.fleet.kill(number)?;
-        traffic.flows().await?;
+        traffic.wait_for_requests().await?;
         start_agent(&mut site.fixture, number).await
     });
-    none_failed(&failures.await?)
+    assert_no_failures(&failures.await?)
 }
 
 for_setups!(agent_is_upgraded: haproxy_beside, caddy_fleet, nginx_beside);
@@ -75,36 +75,36 @@ async fn agent_is_upgraded(setup: Setup) -> Result<()> {
     for agent in &mut fixture.fleet.agents {
         agent.program = Some(bin.join("deployinatord"));
     }
-    let failures = disturbed(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
+    let failures = run_with_disturbance(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
         install_programs(&bin)?;
         site.fixture.fleet.stop(number).await?;
         start_agent(&mut site.fixture, number).await
     });
-    none_failed(&failures.await?)
+    assert_no_failures(&failures.await?)
 }
 
 for_setups!(responder_is_killed: haproxy_beside, caddy_fleet);
 async fn responder_is_killed(setup: Setup) -> Result<()> {
-    let failures = disturbed(Site::start(setup).await?, setup, async |site, _, number| {
+    let failures = run_with_disturbance(Site::start(setup).await?, setup, async |site, _, number| {
         let agent = &site.fixture.fleet.agents[number];
         let killed = responder_of(agent).context("no check responder runs")?;
         signal(killed, Signal::KILL)?;
         let is_replaced = async || responder_of(agent).filter(|pid| *pid != killed).map(drop);
         poll_until("the agent has started another check responder", is_replaced).await
     });
-    none_failed(&failures.await?)
+    assert_no_failures(&failures.await?)
 }
 
 for_setups!(proxy_reloads: haproxy_fleet, caddy_beside, nginx_beside);
 async fn proxy_reloads(setup: Setup) -> Result<()> {
     let site = Site::start(setup).await?;
-    let mut failures = disturbed(site, setup, async |site, _, _| site.proxy.reload().await).await?;
+    let mut failures = run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
     if setup.proxy == Kind::Caddy {
         // Caddy closes connections that arrive during its reload, even if it has no upstream. A failure of an
         // upstream has another reason: status 502 or 503, or a response that is cut off.
         failures.retain(|reason| !reason.contains(": send: ") && !reason.contains(": connect: "));
     }
-    none_failed(&failures)
+    assert_no_failures(&failures)
 }
 
 fn responder_of(agent: &Agent) -> Option<Pid> {

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Programs;
-use tests::{Files, WAIT_TIMEOUT, TestFleet, Web, answer_at, poll_until};
+use tests::{Files, TestFleet, WAIT_TIMEOUT, Web, answer_at, poll_until};
 use tokio::{process::Child, sync::oneshot, time::timeout};
 
 use crate::{
@@ -52,7 +52,7 @@ impl User {
         let text =
             text.replace(&format!("listen {PROXY_PORT};"), &format!("listen {}:{PROXY_PORT};", self.ip));
         let file = self.home.join(path);
-        fs::create_dir_all(file.parent().context("a folder")?)?;
+        fs::create_dir_all(file.parent().context("missing folder")?)?;
         Ok(fs::write(file, text)?)
     }
 
@@ -72,9 +72,9 @@ impl User {
     async fn run(&self, line: &str) -> Result<(i32, String)> {
         let mut command = tokio::process::Command::from(self.shell(&format!("{line} 2>&1")));
         let output = timeout(WAIT_TIMEOUT * 3, command.kill_on_drop(true).output()).await;
-        let output = output.with_context(|| format!("waited until `{line}` ended"))??;
+        let output = output.with_context(|| format!("waited until `{line}` exited"))??;
         Ok((
-            output.status.code().context("an exit code")?,
+            output.status.code().context("missing exit code")?,
             String::from_utf8_lossy(&output.stdout).into_owned(),
         ))
     }
@@ -135,7 +135,7 @@ impl Host {
         )?;
 
         let sum = tokio::process::Command::new("sha256sum").arg(&program).output().await?.stdout;
-        let sha256 = String::from_utf8_lossy(sum.get(..64).context("a SHA-256")?);
+        let sha256 = String::from_utf8_lossy(sum.get(..64).context("missing SHA-256")?);
         let before = self.rollout_count().await.context("read the history")?;
         let url = format!("{}#sha256={sha256}", self.programs.put(&program)?);
         self.channel.set_body(&serde_json::json!({ "path": url, "git_rev": commit_of(name) }).to_string());
@@ -211,10 +211,10 @@ async fn rootless_host_keeps_two_instances_serving() -> Result<()> {
 
     fs::write(host.user.home.join("good.broken"), "")?;
     assert_eq!(host.publish("worse", Some(1)).await?, 2);
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     assert_eq!(serving(&servers, ip).await?.len(), 2);
 
     drop(stop);
     assert_eq!(fewest.await??, 2);
-    traffic.none_failed(4).await
+    traffic.assert_no_failures(4).await
 }

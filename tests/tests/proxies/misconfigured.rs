@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, service_pids};
+use tests::{TestFleet, expect_exit, run_ok, service_pids, wait_for_output};
 
 use crate::{
     proxy::Kind,
@@ -31,7 +31,7 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &TestFleet) -> Stri
     site.proxy.reconfigure(&wrong(setup.proxy, fixture)).await?;
     let traffic = site.traffic();
     let cause = format!("no balancer checks {}:{CHECK_PORT}", fixture.fleet.agents[0].address.ip());
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     // For a few seconds, a silent balancer may only have stalled.
     wait_for_output(fixture, "status", &cause).await?;
 
@@ -45,14 +45,14 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &TestFleet) -> Stri
     ensure!(pids() == before, "a host was stopped");
 
     // Caddy drops connections that arrive during its own reload, so none is sent meanwhile.
-    traffic.none_failed(1).await?;
+    traffic.assert_no_failures(1).await?;
     site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, fixture).await?).await?;
     let traffic = site.traffic();
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     // Hosts repeat a failed staging only after a pause, which is longer than the short deadline.
     fs::write(&policy, SOAK)?;
     run_ok(fixture, &[0], &format!("policy set {} web", policy.display())).await?;
     run_ok(fixture, &[0], "resume web").await?;
     run_ok(fixture, &[0], "watch web").await?;
-    traffic.none_failed(2).await
+    traffic.assert_no_failures(2).await
 }

@@ -29,10 +29,13 @@ impl Nginx {
         let target = TcpListener::bind((address.ip(), 0)).await?;
         let servers = fixture.dir().join("web.servers");
         fs::write(&servers, format!("server {} weight=2 down; # first\n", target.local_addr()?))?;
-        let proxy = Proxy::start(Kind::Nginx, fixture.dir(), address, &format!("include {servers:?};")).await?;
+        let proxy =
+            Proxy::start(Kind::Nginx, fixture.dir(), address, &format!("include {servers:?};")).await?;
         let nginx = Self { proxy, target, fixture };
-        poll_until("nginx has started", async || nginx.call("check").await.ok().filter(|(code, _)| *code == 0))
-            .await?;
+        poll_until("nginx has started", async || {
+            nginx.call("check").await.ok().filter(|(code, _)| *code == 0)
+        })
+        .await?;
         nginx.expect("join", 0, "").await?;
         Ok(nginx)
     }
@@ -61,9 +64,9 @@ impl Nginx {
         self.call_for(action, self.target.local_addr()?).await
     }
 
-    async fn expect(&self, action: &str, code: i32, words: &str) -> Result<()> {
+    async fn expect(&self, action: &str, code: i32, expected: &str) -> Result<()> {
         let ended = self.call(action).await?;
-        ensure!(ended.0 == code && ended.1.contains(words), "{action}: {ended:?}, not {code} and {words:?}");
+        ensure!(ended.0 == code && ended.1.contains(expected), "{action}: {ended:?}, not {code} and {expected:?}");
         Ok(())
     }
 
@@ -99,7 +102,7 @@ async fn target_drains_until_old_workers_finish() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_calls_lose_no_change() -> Result<()> {
+async fn concurrent_calls_do_not_lose_updates() -> Result<()> {
     let nginx = Nginx::start().await?;
     let first = nginx.target.local_addr()?;
     let [one, two] = [1, 2].map(|port| SocketAddr::new(first.ip(), port));

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal};
-use tests::{signal, poll_until};
+use tests::{poll_until, signal};
 use tokio::net::TcpStream;
 
 const CONFIGURATION: &str = "proxy.conf";
@@ -102,7 +102,7 @@ impl Proxy {
             None => TcpStream::connect(address).await.ok().map(|_| None),
         });
         let exit = exit.await?;
-        ensure!(exit.is_none(), "{kind:?} ended with {exit:?}");
+        ensure!(exit.is_none(), "{kind:?} exited with {exit:?}");
         Ok(proxy)
     }
 
@@ -132,8 +132,8 @@ impl Proxy {
         }
     }
 
-    async fn signal_until_logged(&self, reload: Signal, words: &str) -> Result<()> {
-        let count = || self.log().matches(words).count();
+    async fn signal_until_logged(&self, reload: Signal, expected: &str) -> Result<()> {
+        let count = || self.log().matches(expected).count();
         let before = count();
         let mut sent: Option<Instant> = None;
         let has_reloaded = async || {

@@ -13,18 +13,18 @@ for_setups!(no_request_fails: haproxy_fleet, caddy_fleet, haproxy_beside, caddy_
 async fn no_request_fails(setup: Setup) -> Result<()> {
     let site = Site::start(setup).await?;
     let traffic = site.traffic();
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     site.roll_out("good").await?;
     site.roll_back_from("bad").await?;
-    traffic.flows().await?;
-    traffic.none_failed(2).await
+    traffic.wait_for_requests().await?;
+    traffic.assert_no_failures(2).await
 }
 
 for_setups!(control_loses_requests_without_a_balancer: haproxy_fleet, caddy_fleet, nginx_fleet);
 async fn control_loses_requests_without_a_balancer(setup: Setup) -> Result<()> {
     let site = Site::without_balancer(setup).await?;
     let traffic = site.traffic();
-    traffic.flows().await?;
+    traffic.wait_for_requests().await?;
     ensure!(traffic.failed() == 0, "requests failed before the rollout");
     site.roll_out("good").await?;
     let [_, long] = traffic.stop().await;
@@ -48,10 +48,10 @@ async fn drain_waits_for_the_slower_of_two_balancers() -> Result<()> {
     let fast = site.traffic();
     let slow = Traffic::start(second.address);
     // The responder needs two of its checks to learn its pace.
-    slow.flows().await?;
-    slow.flows().await?;
+    slow.wait_for_requests().await?;
+    slow.wait_for_requests().await?;
     site.roll_out("good").await?;
     site.roll_back_from("bad").await?;
-    fast.none_failed(2).await?;
-    slow.none_failed(2).await
+    fast.assert_no_failures(2).await?;
+    slow.assert_no_failures(2).await
 }

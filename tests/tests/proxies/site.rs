@@ -141,7 +141,9 @@ pub(crate) fn abrupt(name: &str, bad: Option<Bad>) -> Recipe {
 
 /// An address in the fixture's own loopback network. Hosts are numbered from 11.
 pub(crate) fn spare_address(fixture: &TestFleet, number: u8) -> Result<SocketAddr> {
-    let IpAddr::V4(host) = fixture.fleet.agents[0].address.ip() else { anyhow::bail!("a test fleet uses IPv4") };
+    let IpAddr::V4(host) = fixture.fleet.agents[0].address.ip() else {
+        anyhow::bail!("a test fleet uses IPv4")
+    };
     let [first, second, third, _] = host.octets();
     Ok((Ipv4Addr::new(first, second, third, number), PROXY_PORT).into())
 }
@@ -155,7 +157,7 @@ pub(crate) fn install_programs(folder: &Path) -> Result<()> {
 pub(crate) fn install(programs: &[&Path], folder: &Path) -> Result<()> {
     let status =
         Command::new("install").arg("-Dt").arg(folder).args(programs).status().context("run install")?;
-    ensure!(status.success(), "install ended with {status}");
+    ensure!(status.success(), "install exited with {status}");
     Ok(())
 }
 

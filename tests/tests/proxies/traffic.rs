@@ -32,7 +32,7 @@ impl Traffic {
     }
 
     /// Waits until many more long requests have ended.
-    pub(crate) async fn flows(&self) -> Result<()> {
+    pub(crate) async fn wait_for_requests(&self) -> Result<()> {
         let ended = || self.long.snapshot().long_requests;
         let goal = ended() + u64::try_from(LONG_WORKERS * LONG_REQUESTS_PER_WAIT)?;
         poll_until("more long requests have ended", async || (ended() >= goal).then_some(())).await
@@ -50,7 +50,7 @@ impl Traffic {
     }
 
     /// Stops, and fails unless all requests succeeded, and exactly this number of releases answered them.
-    pub(crate) async fn none_failed(self, releases: usize) -> Result<()> {
+    pub(crate) async fn assert_no_failures(self, releases: usize) -> Result<()> {
         for totals in self.stop().await {
             ensure!(totals.failed == 0, "requests failed: {totals:#?}");
             ensure!(

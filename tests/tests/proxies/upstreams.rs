@@ -12,8 +12,9 @@ pub(crate) async fn from_snippets(kind: Kind, fixture: &TestFleet) -> Result<Str
     for agent in &fixture.fleet.agents {
         let checked = AgentCommand::new(fixture.agent_program(), &agent.config).check().await?;
         ensure!(checked.code == 0, "{}", checked.output);
-        snippets
-            .push(snippet(kind, &checked.output).with_context(|| format!("no snippet in:\n{}", checked.output))?);
+        snippets.push(
+            snippet(kind, &checked.output).with_context(|| format!("no snippet in:\n{}", checked.output))?,
+        );
     }
     let mut merged = snippets.remove(0);
     for line in snippets.iter().flatten() {

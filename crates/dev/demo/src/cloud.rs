@@ -112,7 +112,7 @@ impl Cloud {
     /// The control request fails, or there are no samples.
     pub async fn healthy_min(&self) -> Result<u32> {
         let samples = self.control.samples(SERVICE).await.context("read the targets' state history")?;
-        samples.iter().map(|sample| sample.healthy).min().context("at least one sample")
+        samples.iter().map(|sample| sample.healthy).min().context("no samples were recorded")
     }
 }
 

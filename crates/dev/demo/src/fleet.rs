@@ -196,7 +196,7 @@ impl Fleet {
             File::options().create(true).append(true).open(&agent.log).context("open the agent's log")?;
         let program = agent.program.as_ref().unwrap_or(&self.programs.agent);
         let mut words = agent.wrapper.iter().map(OsStr::new).chain([program.as_os_str()]);
-        let mut command = Command::new(words.next().context("a program to run")?);
+        let mut command = Command::new(words.next().context("missing program to run")?);
         cloud::without_own_account(&mut command);
         // An AWS build must not reach a real metadata service.
         let metadata = SocketAddr::new(agent.address.ip(), cloud::METADATA_PORT);
@@ -237,7 +237,7 @@ impl Fleet {
         let agent = &self.agents[number];
         let child =
             agent.child.as_ref().with_context(|| format!("the agent of {} is not running", agent.host))?;
-        i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")
+        i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("invalid process id")
     }
 
     /// Sends a signal to one agent.

@@ -126,7 +126,7 @@ impl Load {
     pub async fn stop(mut self) -> Totals {
         self.stop.cancel();
         while let Some(ended) = self.workers.join_next().await {
-            ended.expect("a worker does not panic");
+            ended.expect("worker should not panic");
         }
         self.snapshot()
     }

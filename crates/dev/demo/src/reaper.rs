@@ -51,9 +51,9 @@ fn parent(pid: i32) -> Option<i32> {
 #[must_use]
 pub fn uses_dir(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-    let works_there = fs::read_link(proc.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
+    let cwd_matches = fs::read_link(proc.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
     let arguments = || fs::read(proc.join("cmdline")).unwrap_or_default();
-    works_there
+    cwd_matches
         || arguments()
             .split(|byte| *byte == 0)
             .any(|part| Path::new(OsStr::from_bytes(part)).starts_with(dir))

@@ -298,7 +298,7 @@ impl Demo {
         let status =
             self.push(release).await.stdin(Stdio::null()).status().await.context("run deployinator push")?;
         let code = status.code().with_context(|| format!("deployinator push was killed by {status}"))?;
-        u8::try_from(code).context("the exit code of deployinator push")
+        u8::try_from(code).context("missing exit code of deployinator push")
     }
 
     async fn print_summary(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {

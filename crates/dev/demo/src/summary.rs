@@ -126,6 +126,6 @@ mod tests {
         let times = fold(&events);
         assert_eq!(times.hosts["h1"][&i32::from(v1::HostPhase::Draining)], Duration::from_millis(300));
         assert_eq!(times.hosts["h1"][&i32::from(v1::HostPhase::Stopping)], Duration::from_millis(500));
-        assert_eq!(times.table().lines().count(), 2, "h2 has ended no step yet");
+        assert_eq!(times.table().lines().count(), 2, "h2 should have no finished steps");
     }
 }

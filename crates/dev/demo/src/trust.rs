@@ -26,7 +26,7 @@ fn trust() -> Result<&'static Trust> {
     if let Some(trust) = TRUST.get() {
         return Ok(trust);
     }
-    let authority = Authority::new(&"demo".parse().context("a fleet's name")?).context("create a CA")?;
+    let authority = Authority::new(&"demo".parse().context("invalid fleet name")?).context("create a CA")?;
     let folder = tempfile::tempdir().context("create a directory")?;
     issue(&authority, Kind::Person, PERSON, folder.path())?;
     let person = Credentials::open(folder.path()).context("use a certificate")?;
@@ -34,7 +34,7 @@ fn trust() -> Result<&'static Trust> {
 }
 
 fn issue(authority: &Authority, kind: Kind, name: &str, folder: &Path) -> Result<()> {
-    let name = name.parse().context("a name for a certificate")?;
+    let name = name.parse().context("invalid certificate name")?;
     authority.issue(kind, &name, VALIDITY_DAYS, folder).context("create a certificate")?;
     Ok(())
 }

@@ -63,7 +63,7 @@ mod tests {
         assert!(admitted("elb:a", 0) && admitted("elb:a", 0) && !admitted("elb:a", 0));
         assert!(!admitted("elb:a", 499) && admitted("elb:a", 500) && !admitted("elb:a", 500));
         assert!(admitted("elb:a", 60_000) && admitted("elb:a", 60_000) && admitted("elb:a", 60_000));
-        assert!(!admitted("elb:a", 60_000), "more than a burst was saved up");
+        assert!(!admitted("elb:a", 60_000), "tokens should be capped at the burst size");
     }
 
     #[test]

@@ -24,7 +24,7 @@ use api::v1::{
 };
 use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, policy, run_cli, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, policy, poll_until, run_cli, run_ok};
 use tonic::{Code, transport::Endpoint};
 
 /// Creates a person's key and certificate in `folder`. Returns the variables that make the CLI use them.
@@ -58,16 +58,21 @@ fn script_release(fixture: &TestFleet, name: &str, script: &str) -> Result<Strin
 }
 
 /// Runs the CLI with the certificate in `folder`, or without one.
-async fn run_with_certificate(fixture: &TestFleet, folder: Option<&Path>, arguments: &str) -> Result<(i32, String)> {
+async fn run_with_certificate(
+    fixture: &TestFleet,
+    folder: Option<&Path>,
+    arguments: &str,
+) -> Result<(i32, String)> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     match folder {
         Some(folder) => command.env("DEPLOYINATOR_TLS", folder),
         None => command.env_remove("DEPLOYINATOR_TLS"),
     };
     let output = command.args(arguments.split(' ')).kill_on_drop(true).output();
-    let output = tokio::time::timeout(WAIT_TIMEOUT, output).await.context("waited until the command ended")??;
+    let output =
+        tokio::time::timeout(WAIT_TIMEOUT, output).await.context("waited until the command exited")??;
     let text = [output.stdout, output.stderr].concat();
-    Ok((output.status.code().context("an exit code")?, String::from_utf8_lossy(&text).into_owned()))
+    Ok((output.status.code().context("missing exit code")?, String::from_utf8_lossy(&text).into_owned()))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,8 +81,8 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
     let folder = |name: &str| fixture.dir().join(name);
     trust::person("guest", &folder("guest"))?;
     // A foreign CA issues a certificate with the same fleet and person names.
-    let stranger = tls::Authority::new(&"demo".parse()?)?;
-    stranger.issue(tls::Kind::Person, &trust::PERSON.parse()?, 30, &folder("stranger"))?;
+    let untrusted_ca = tls::Authority::new(&"demo".parse()?)?;
+    untrusted_ca.issue(tls::Kind::Person, &trust::PERSON.parse()?, 30, &folder("stranger"))?;
     // The client still trusts the real agents, so the refusal has to come from them.
     fs::copy(folder("guest").join("ca.crt"), folder("ca.crt"))?;
     let mixed = fs::read_to_string(folder("guest").join("ca.crt"))?
@@ -99,8 +104,12 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
         (None, "status", 5, "is plaintext, and this agent accepts only TLS"),
         (None, "watch web", 5, "is plaintext, and this agent accepts only TLS"),
     ] {
-        let (actual, text) = run_with_certificate(&fixture, caller.map(std::path::PathBuf::as_path), arguments).await?;
-        ensure!(actual == code && text.contains(expected), "`{arguments}` as {caller:?} exited with {actual}: {text}");
+        let (actual, text) =
+            run_with_certificate(&fixture, caller.map(std::path::PathBuf::as_path), arguments).await?;
+        ensure!(
+            actual == code && text.contains(expected),
+            "`{arguments}` as {caller:?} exited with {actual}: {text}"
+        );
     }
     let state = &fixture.fleet.agents[0].state;
     for private in ["tls", "agent.sock"] {
@@ -109,8 +118,12 @@ async fn certificate_determines_allowed_commands() -> Result<()> {
     for (arguments, code) in
         [("status", 0), ("hosts drain h1", 0), ("hosts admit h1", 0), ("hosts drain h2", 5), ("restart", 5)]
     {
-        let (actual, text) =
-            run_with_certificate(&fixture, None, &format!("{arguments} --agent {}/agent.sock", state.display())).await?;
+        let (actual, text) = run_with_certificate(
+            &fixture,
+            None,
+            &format!("{arguments} --agent {}/agent.sock", state.display()),
+        )
+        .await?;
         ensure!(actual == code, "`{arguments}` as root on h1 exited with {actual}: {text}");
     }
     let events = run_ok(&fixture, &[0], "events").await?;
@@ -162,12 +175,13 @@ async fn host_cannot_follow_or_propose_as_another() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn leader_refuses_messages_in_another_hosts_name() -> Result<()> {
+async fn leader_refuses_messages_impersonating_a_host() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(2).await?;
     let leader = fixture.leader().await?;
     let other = fixture.other_than(&[leader])?;
     let cluster = tests::show(&fixture, leader).await?.cluster;
-    let channel = trust::connect_as(fixture.fleet.credentials_of(other)?, fixture.fleet.agents[leader].address);
+    let channel =
+        trust::connect_as(fixture.fleet.credentials_of(other)?, fixture.fleet.agents[leader].address);
     let channel = channel.await?;
     let hosts = [other, leader].map(|number| fixture.fleet.agents[number].host.clone());
 
@@ -254,14 +268,17 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
     ensure!(fixture.pids().await? != pids, "release 2 runs");
     let pids = fixture.pids().await?;
     let (code, text) = run_cli(&fixture, &[0], "status").await?;
-    ensure!(code == 5 && text.contains("accepts only TLS"), "people need a certificate now: {text}");
+    ensure!(code == 5 && text.contains("accepts only TLS"), "users should now need a certificate: {text}");
 
     // Agent calls from a host's own address may use plaintext until `cluster require-tls`.
     let [first, second] = [0, 1].map(|number| fixture.fleet.agents[number].address);
     let plain =
         Endpoint::from_shared(format!("http://{first}"))?.local_address(Some(second.ip())).connect_lazy();
-    let request =
-        v1::HoldsRequest { version: 1, cluster: tests::show(&fixture, 0).await?.cluster, name: "demo".into() };
+    let request = v1::HoldsRequest {
+        version: 1,
+        cluster: tests::show(&fixture, 0).await?.cluster,
+        name: "demo".into(),
+    };
     let as_agent = async || {
         AgentClient::new(plain.clone()).holds(request.clone()).await.err().map(|status| status.code())
     };
@@ -279,12 +296,15 @@ async fn first_release_fleet_migrates_to_tls() -> Result<()> {
         expect_exit(&fixture, &admin, 0, "cluster require-tls", (0, "")).await.ok()
     })
     .await?;
-    poll_until("plaintext is refused", async || as_agent().await.filter(|code| *code == Code::Unauthenticated))
-        .await?;
+    poll_until("plaintext is refused", async || {
+        as_agent().await.filter(|code| *code == Code::Unauthenticated)
+    })
+    .await?;
 
     let second = fixture.release(&Recipe::good("release-3"))?;
     let push =
-        poll_until("the fleet accepts a push", async || fixture.push_at(0, &second, None).await.ok()?.ok()).await?;
+        poll_until("the fleet accepts a push", async || fixture.push_at(0, &second, None).await.ok()?.ok())
+            .await?;
     let ended = fixture.watch(&push).ended().await?;
     ensure!(ended.exit_code == 0, "{ended:#?}");
     ensure!(fixture.pids().await? != pids, "release 3 runs");

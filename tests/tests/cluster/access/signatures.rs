@@ -10,7 +10,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, answer, run_ok, hold, policy, skipped, run_cli, web, poll_until};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, answer, hold, policy, poll_until, run_cli, run_ok, skipped, web,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     time::timeout,
@@ -50,13 +52,13 @@ fn sign(fixture: &TestFleet, target: &str, key: &str) -> String {
     format!("sign {target} --key {}", fixture.dir().join(key).display())
 }
 
-async fn wait_for_unsigned_hold(fixture: &mut TestFleet, words: &str) -> Result<()> {
+async fn wait_for_unsigned_hold(fixture: &mut TestFleet, expected: &str) -> Result<()> {
     let is_held = |status: &v1::StatusResponse| {
         hold(status, "unsigned").is_some_and(|hold| {
-            hold.text.contains(words) && hold.ends_when.contains("`deployinator sign dir-")
+            hold.text.contains(expected) && hold.ends_when.contains("`deployinator sign dir-")
         }) && web(status).is_some_and(|web| web.quarantine.is_empty())
     };
-    fixture.fleet.wait_for(words, WAIT_TIMEOUT, is_held).await.map(drop)
+    fixture.fleet.wait_for(expected, WAIT_TIMEOUT, is_held).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,8 +83,11 @@ async fn push_needs_two_signatures_but_reboot_does_not() -> Result<()> {
     assert!(log.contains(r#""result":"refused: h1 does not accept the signature"#), "{log}");
     run_ok(&fixture, &[0], &sign(&fixture, &format!("{rollout} --content other"), "bob")).await?;
     run_ok(&fixture, &[0], &sign(&fixture, &rollout, "ann")).await?;
-    wait_for_unsigned_hold(&mut fixture, "1 of 2 people signed (ann); a signature does not count: it is for other content")
-        .await?;
+    wait_for_unsigned_hold(
+        &mut fixture,
+        "1 of 2 people signed (ann); a signature does not count: it is for other content",
+    )
+    .await?;
     assert!(fixture.migrations_of("release-1") == 0 && answer(ip).await.is_err());
 
     run_ok(&fixture, &[0], &sign(&fixture, &rollout, "bob")).await?;
@@ -119,8 +124,11 @@ async fn earlier_release_needs_signatures_only_on_new_host() -> Result<()> {
     let new = fixture.fleet.add()?;
     require_signatures(&fixture, new)?;
     fixture.fleet.start(new)?;
-    wait_for_unsigned_hold(&mut fixture, "h2 needs more signatures: 1 of 2 people signed (ann); a signature does not count")
-        .await?;
+    wait_for_unsigned_hold(
+        &mut fixture,
+        "h2 needs more signatures: 1 of 2 people signed (ann); a signature does not count",
+    )
+    .await?;
     assert!(answer(fixture.fleet.agents[new].address.ip()).await.is_err());
     run_ok(&fixture, &[new], &sign(&fixture, &target, "bob")).await?;
     fixture.all_on(&first).await.map(drop)
@@ -133,7 +141,10 @@ async fn signer_counts_once_and_unprotected_host_is_listed() -> Result<()> {
     let public = |file| fs::read_to_string(fixture.dir().join(file));
     let laptop = public("ann.pub")?;
     let desktop = public("eve.pub")?;
-    fs::write(fixture.dir().join("signers"), format!("ann@home {laptop}ann@work {laptop}ann@work {desktop}"))?;
+    fs::write(
+        fixture.dir().join("signers"),
+        format!("ann@home {laptop}ann@work {laptop}ann@work {desktop}"),
+    )?;
     fixture.fleet.add()?;
     ensure!(require_signatures(&fixture, 0)?.check().await?.output.contains("lets only 1 sign"));
     fixture.fleet.start_all()?;
@@ -169,7 +180,7 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
     script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
     script.env("SSH_ASKPASS", fixture.dir().join("not-installed"));
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("stdin and stdout")?;
+    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("missing stdin and stdout")?;
     let mut screen = Vec::new();
     for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
         while !String::from_utf8_lossy(&screen).contains(prompt) {
@@ -206,7 +217,8 @@ async fn ssh_keygen_crash_is_reported() -> Result<()> {
     fixture.fleet.formed().await?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
-    let (code, output) = run_cli(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
+    let (code, output) =
+        run_cli(&fixture, &[0], &sign(&fixture, &format!("r{} --yes", push.rollout), "ann")).await?;
     assert!(code == 5 && output.contains(reason), "{output}");
     Ok(())
 }
@@ -219,14 +231,15 @@ async fn joint_push_migrates_only_after_all_signatures() -> Result<()> {
         .replace("[service.web]", "[service.worker]\ncommand = ['bin/worker', '600']\n[service.web]")?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     let source = fixture.release(&Recipe::good("one"))?;
     fs::copy("/bin/sleep", format!("{source}/bin/worker"))?;
     run_ok(&fixture, &[0], &format!("push {source} --service worker --service web")).await?;
     tests::wait_for_output(&fixture, "status worker", "web goes first").await?;
     wait_for_unsigned_hold(&mut fixture, "0 of 2 people signed").await?;
     let status = fixture.fleet.status_of(0).await?;
-    let rollout = web(&status).and_then(|web| web.active.as_ref()).context("a rollout")?.id;
+    let rollout = web(&status).and_then(|web| web.active.as_ref()).context("missing rollout")?.id;
     for key in ["ann", "bob"] {
         assert_eq!(fixture.migrations_of("one"), 0);
         run_ok(&fixture, &[0], &sign(&fixture, &format!("r{rollout} --service web --yes"), key)).await?;

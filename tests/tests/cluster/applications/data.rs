@@ -4,7 +4,9 @@ use std::{fs, io::Write as _, os::unix::process::CommandExt as _, process::Comma
 
 use anyhow::{Context, Result};
 use rustix::process::Signal;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, skipped, poll_until};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, skipped, wait_for_output,
+};
 
 async fn start(mut fixture: TestFleet, web: &str) -> Result<TestFleet> {
     for agent in &fixture.fleet.agents {
@@ -38,7 +40,9 @@ pub(crate) async fn decline(fixture: &TestFleet, arguments: &str, is_ci: bool) -
     terminal.write_all(b"no\n")?;
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(arguments.split(' ')).env_remove("CI").envs(is_ci.then_some(("CI", "true")));
-    command.env("DEPLOYINATOR_AGENTS", fixture.fleet.addresses().join(",")).env("XDG_CONFIG_HOME", fixture.dir());
+    command
+        .env("DEPLOYINATOR_AGENTS", fixture.fleet.addresses().join(","))
+        .env("XDG_CONFIG_HOME", fixture.dir());
     command.stdin(pty.slave.try_clone()?).stderr(pty.slave).stdout(std::process::Stdio::null());
     Ok(tokio::time::timeout(WAIT_TIMEOUT, command.kill_on_drop(true).status()).await??.code())
 }
@@ -55,7 +59,7 @@ async fn renamed_folder_prompts_and_hint_keeps_data() -> Result<()> {
     fs::write(current.join("storage/photo"), "")?;
     assert_eq!(decline(&fixture, &rename, false).await?, Some(5));
     let warning = expect_exit(&fixture, &[], 0, &preview, (0, "h2: web will no longer see")).await?;
-    let hint = warning.split('`').find(|it| it.starts_with("ln ")).context("a hint")?;
+    let hint = warning.split('`').find(|it| it.starts_with("ln ")).context("missing hint")?;
     assert!(Command::new("sh").args(["-c", hint]).status()?.success());
     assert_eq!(decline(&fixture, &rename, false).await?, Some(0));
     assert!(current.join("uploads/photo").exists());
@@ -77,13 +81,14 @@ async fn other_applications_need_readable_by() -> Result<()> {
     }
     let account = |id| format!("user = '{id}'\ngroup = '{id}'\n");
     let fixture =
-        start(TestFleet::headless(1, &format!("[service.worker]\n{}", account(WORKER)))?, &account(WEB)).await?;
+        start(TestFleet::headless(1, &format!("[service.worker]\n{}", account(WORKER)))?, &account(WEB))
+            .await?;
     run_ok(&fixture, &[0], &push(&fixture, &["web", "worker"], "storage")?).await?;
     run_ok(&fixture, &[0], "run --service web -- install -m 644 /dev/null storage/photo").await?;
     run_ok(&fixture, &[0], "run --service web -- chmod 755 storage/").await?;
     let agent = &fixture.fleet.agents[0];
     let mirror = agent.state.join("current/web").canonicalize()?;
-    let release = agent.state.join("releases").join(mirror.file_name().context("an id")?);
+    let release = agent.state.join("releases").join(mirror.file_name().context("missing id")?);
     let files = [
         mirror.join("deployinator.toml"),
         release.join("deployinator.toml"),

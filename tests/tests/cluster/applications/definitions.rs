@@ -4,7 +4,9 @@ use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
-use tests::{AgentCommand, TestFleet, answer_at, run_ok, expect_exit, wait_for_output, service_pid, poll_until};
+use tests::{
+    AgentCommand, TestFleet, answer_at, expect_exit, poll_until, run_ok, service_pid, wait_for_output,
+};
 
 const HEALTHY: &str = "probe = { kind = 'http', path = '/healthz' }";
 /// Passes only for the release whose variable and file agree.
@@ -26,7 +28,8 @@ async fn start(mut fixture: TestFleet, extra: &str) -> Result<TestFleet> {
     wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
     wait_for_output(&fixture, "status", "worker").await?;
     fixture.set_policy("").await?;
-    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display())).await?;
+    run_ok(&fixture, &[0], &format!("policy set {} worker", fixture.dir().join("policy.toml").display()))
+        .await?;
     Ok(fixture)
 }
 
@@ -48,7 +51,7 @@ async fn served(fixture: &TestFleet, port: u16) -> Result<String> {
         answer_at(fixture.fleet.agents[0].address.ip(), port).await.ok()
     })
     .await?;
-    Ok(answer.split_whitespace().find(|word| word.contains("dir-")).context("a release id")?.to_owned())
+    Ok(answer.split_whitespace().find(|word| word.contains("dir-")).context("missing release id")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +150,8 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
         let source = release(&fixture, &format!("bad{number}"), &web)?;
         expect_exit(&fixture, &[], 0, &format!("push {source}"), (5, refusal)).await?;
     }
-    let missing = release(&fixture, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
+    let missing =
+        release(&fixture, "missing", "port = 8200\n[service.worker]\ncommand = ['no-such-program']")?;
     run_ok(&fixture, &[0], &format!("push {missing}")).await?;
     wait_for_output(&fixture, "status", "no-such-program, which is not in the release or in PATH").await?;
     assert_eq!((service_pid(agent)?, fixture.migrations_of("missing")), (pid, 0));
@@ -217,8 +221,14 @@ async fn archives_upload_once_queue_and_promote() -> Result<()> {
     let add =
         format!("fleets add staging --agent {} --tls {}", staging.fleet.agents[0].address, tls.display());
     run_ok(&prod, &[0], &add).await?;
-    expect_exit(&prod, &[], 0, "push --from-fleet staging", (5, "fleet staging: web has no completed release"))
-        .await?;
+    expect_exit(
+        &prod,
+        &[],
+        0,
+        "push --from-fleet staging",
+        (5, "fleet staging: web has no completed release"),
+    )
+    .await?;
     fs::write(&gate, "")?;
     run_ok(&staging, &[0], "watch web --release three").await?;
     assert!(run_ok(&staging, &[0], "history worker").await?.contains("superseded"));

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::Result;
 use demo::releases::{Bad, Recipe};
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, wait_for_output, service_pid};
+use tests::{AgentCommand, TestFleet, expect_exit, run_ok, service_pid, wait_for_output};
 
 fn release(fixture: &TestFleet, recipe: &Recipe, manifest: &str) -> Result<String> {
     let source = fixture.release(recipe)?;
@@ -41,7 +41,7 @@ async fn variables_and_current_link_follow_the_release() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn invalid_manifest_stops_nothing() -> Result<()> {
+async fn invalid_manifest_does_not_stop_the_service() -> Result<()> {
     let (fixture, _) = TestFleet::serving(1).await?;
     let pid = service_pid(&fixture.fleet.agents[0])?;
     let source = release(&fixture, &Recipe::good("two"), "[environment]\nPORT = '1'")?;

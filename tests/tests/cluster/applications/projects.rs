@@ -46,12 +46,12 @@ impl<'a> Project<'a> {
         command
     }
 
-    async fn expect(&self, arguments: &str, code: i32, words: &[&str]) -> Result<String> {
+    async fn expect(&self, arguments: &str, code: i32, expected: &[&str]) -> Result<String> {
         let output = tokio::time::timeout(tests::WAIT_TIMEOUT, self.command(arguments).output()).await??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
-            output.status.code() == Some(code) && words.iter().all(|word| text.contains(word)),
-            "`{arguments}` ended with {}; expected {code} and {words:?}: {text}",
+            output.status.code() == Some(code) && expected.iter().all(|word| text.contains(word)),
+            "`{arguments}` exited with {}; expected {code} and {expected:?}: {text}",
             output.status
         );
         Ok(text)
@@ -94,7 +94,7 @@ async fn other_application_is_refused_until_renamed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn first_name_asks_or_warns() -> Result<()> {
+async fn first_application_name_prompts_or_warns() -> Result<()> {
     let fixture = start(None).await?;
     Project::new(&fixture, "unnamed", "")?.deploy().await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
@@ -151,9 +151,9 @@ async fn named_service_prints_the_rest_of_its_push() -> Result<()> {
     project.expect(&format!("watch {rollout}"), 0, &[]).await.map(drop)
 }
 
-tests::for_each_release!(from level 4: older_fleet_names_the_new_key);
+tests::for_each_release!(from level 4: older_fleet_reports_the_unsupported_key);
 
-async fn older_fleet_names_the_new_key(release: Released) -> Result<()> {
+async fn older_fleet_reports_the_unsupported_key(release: Released) -> Result<()> {
     let fixture = start(Some(release)).await?;
     let shop = Project::new(&fixture, "shop", "name = 'shop'")?;
     for command in ["push .", "push . --no-upload", "push . --dry-run"] {

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Result;
 use rustix::process::Signal;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, run_cli, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_cli, run_ok, wait_for_output};
 
 const MARKER: &str = "marker-of-the-blog";
 const MANIFEST: &str = "version = 1
@@ -37,7 +37,8 @@ async fn set_up(hosts: usize) -> Result<TestFleet> {
     for host in 0..hosts {
         declare(&fixture, host, &["blog", "mailer"]).await?;
     }
-    run_ok(&fixture, &[0], &format!("secrets import {}/blog.env --service blog", fixture.dir().display())).await?;
+    run_ok(&fixture, &[0], &format!("secrets import {}/blog.env --service blog", fixture.dir().display()))
+        .await?;
     push(&fixture).await?;
     Ok(fixture)
 }
@@ -80,7 +81,8 @@ async fn remove_deletes_everything_except_data() -> Result<()> {
 
     declare(&fixture, 0, &[]).await?;
     wait_for_output(&fixture, "status", "no longer needed").await?;
-    expect_exit(&fixture, &[], 0, "remove blog mailer", (64, "last copy of the secrets of blog: TOKEN")).await?;
+    expect_exit(&fixture, &[], 0, "remove blog mailer", (64, "last copy of the secrets of blog: TOKEN"))
+        .await?;
     assert!(fs::exists(format!("/proc/{pid}"))?);
     expect_exit(&fixture, &[], 0, "remove blog mailer --yes", (0, "h1 keeps")).await?;
     assert!(!fs::exists(format!("/proc/{pid}"))?);

@@ -10,7 +10,9 @@ use std::{fs, path::Path, process::Stdio};
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, signal, poll_until};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, signal, wait_for_output,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, Command},
@@ -25,8 +27,8 @@ fn shell(fixture: &TestFleet, options: &[&str], script: &str) -> Command {
 }
 
 async fn first_line(child: &mut Child) -> Result<String> {
-    let mut lines = BufReader::new(child.stdout.as_mut().context("stdout")?).lines();
-    timeout(WAIT_TIMEOUT, lines.next_line()).await??.context("a line")
+    let mut lines = BufReader::new(child.stdout.as_mut().context("missing stdout")?).lines();
+    timeout(WAIT_TIMEOUT, lines.next_line()).await??.context("missing line")
 }
 
 async fn detach(fixture: &TestFleet, script: &str) -> Result<String> {
@@ -36,7 +38,7 @@ async fn detach(fixture: &TestFleet, script: &str) -> Result<String> {
 }
 
 fn pid_of(child: &Child) -> Result<Pid> {
-    child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("a pid")
+    child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("missing pid")
 }
 
 async fn wait_for_exit(pid: &str) -> Result<()> {
@@ -53,7 +55,7 @@ async fn run_forwards_streams_and_exit_code() -> Result<()> {
     let script = "sleep 600 & cat; echo $DEPLOYINATOR_HOST $(cat NAME) >&2; exit 42";
     let mut child = shell(&fixture, &["--host", "h2"], script).spawn()?;
     let data: Vec<u8> = (0..=255).cycle().take(5 << 20).collect();
-    let mut input = child.stdin.take().context("stdin")?;
+    let mut input = child.stdin.take().context("missing stdin")?;
     let sent = data.clone();
     tokio::spawn(async move { input.write_all(&sent).await });
     let output = timeout(WAIT_TIMEOUT, child.wait_with_output()).await??;
@@ -104,7 +106,8 @@ async fn detached_run_survives_restart_and_pins_release() -> Result<()> {
     let link = fixture.fleet.agents[0].state.join("current/web");
     let pinned = fs::read_link(&link)?;
     let gate = fixture.dir().join("gate");
-    let id = detach(&fixture, &format!("until [ -e {gate:?} ]; do sleep 0.1; done; cat NAME; exit 7")).await?;
+    let id =
+        detach(&fixture, &format!("until [ -e {gate:?} ]; do sleep 0.1; done; cat NAME; exit 7")).await?;
     fixture.fleet.kill(0)?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[store]", "[store]\nkeep_releases = 2")?;
@@ -131,8 +134,8 @@ async fn stopped_or_unobserved_run_is_not_a_success() -> Result<()> {
         let id = detach(&fixture, "trap 'exit 0' TERM; echo $PPID is the keeper; sleep 600 & wait").await?;
         let output = wait_for_output(&fixture, &format!("runs logs {id}"), "is the keeper").await?;
         if end.0 == 69 {
-            let keeper = output.split(' ').next().context("a pid")?;
-            signal(Pid::from_raw(keeper.parse()?).context("a pid")?, Signal::KILL)?;
+            let keeper = output.split(' ').next().context("missing pid")?;
+            signal(Pid::from_raw(keeper.parse()?).context("missing pid")?, Signal::KILL)?;
             wait_for_exit(keeper).await?;
         }
         run_ok(&fixture, &[0], &format!("runs stop {id}")).await?;
@@ -193,7 +196,7 @@ async fn closed_stdout_ends_follow_but_not_the_command() -> Result<()> {
     logs.stdout = None;
     assert_eq!(timeout(WAIT_TIMEOUT, logs.wait()).await??.code(), Some(1));
     // It is still running, or this would fail.
-    signal(Pid::from_raw(pid.parse()?).context("a pid")?, Signal::TERM)?;
+    signal(Pid::from_raw(pid.parse()?).context("missing pid")?, Signal::TERM)?;
     wait_for_exit(&pid).await?;
 
     // An attached command finishes, as with `ssh`. It outlasts the time after which `runs logs` gives up.
@@ -215,7 +218,7 @@ async fn small_pieces_of_input_wait_for_a_busy_command() -> Result<()> {
     let script = format!("echo started; until [ -e {sent:?} ]; do sleep 0.1; done; wc -c");
     let mut child = shell(&fixture, &[], &script).spawn()?;
     first_line(&mut child).await?;
-    let mut input = child.stdin.take().context("stdin")?;
+    let mut input = child.stdin.take().context("missing stdin")?;
     input.write_all(&vec![0; BACKLOG]).await?;
     for _ in 0..PIECES {
         input.write_all(b"x").await?;

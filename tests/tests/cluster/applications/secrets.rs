@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 use api::v1::{self, transfer_client::TransferClient};
 use demo::{releases::Recipe, trust};
 use rustix::process::Signal;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, service_pid, web, poll_until};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, service_pid, wait_for_output, web,
+};
 
 /// Exits if the password is wrong. Its value is not spelled out, so that searches do not find it here.
 fn recipe(name: &str) -> Recipe {
@@ -59,10 +61,16 @@ fn files_with(dir: &Path, marker: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     let mut fixture = formed(TestFleet::new(4).await?).await?;
-    let mut output =
-        run_ok(&fixture, &[0], &import(&fixture, "\u{feff}export PASSWORD='marker-one'\r\nKEY=\"a\nb\"\n", "")?)
-            .await?;
-    assert!(output.contains("h1, h2, h3, h4") && output.contains("stored for web: KEY, PASSWORD"), "{output}");
+    let mut output = run_ok(
+        &fixture,
+        &[0],
+        &import(&fixture, "\u{feff}export PASSWORD='marker-one'\r\nKEY=\"a\nb\"\n", "")?,
+    )
+    .await?;
+    assert!(
+        output.contains("h1, h2, h3, h4") && output.contains("stored for web: KEY, PASSWORD"),
+        "{output}"
+    );
     let source = fixture.release(&recipe("one"))?;
     fs::write(format!("{source}/bin/migrate"), "#!/bin/sh\ntest -n \"$PASSWORD\"\n")?;
     assert_eq!(fixture.watch(&fixture.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
@@ -79,7 +87,8 @@ async fn bad_value_stops_at_canary_and_values_do_not_leak() -> Result<()> {
     output += &run_ok(&fixture, &[1], &import(&fixture, "PASSWORD=marker-three", "--wait")?).await?;
     assert_eq!(load.stop().await.failed, 0);
     assert_eq!(run_ok(&fixture, &[2], "run -- printenv KEY").await?, "a\nb\n");
-    run_ok(&fixture, &[0], &format!("cluster backup --to {}", fixture.dir().join("backup").display())).await?;
+    run_ok(&fixture, &[0], &format!("cluster backup --to {}", fixture.dir().join("backup").display()))
+        .await?;
     for command in ["events", "logs", "status --output json", "secrets list --output json"] {
         output += &run_ok(&fixture, &[0], command).await?;
     }
@@ -113,7 +122,8 @@ async fn staged_value_survives_rollback_and_offline_reboot() -> Result<()> {
     wait_for_password(&fixture, 1, "second").await?;
 
     run_ok(&fixture, &[0], "stop --wait --reason move --yes").await?;
-    expect_exit(&fixture, &[], 0, &import(&fixture, "PASSWORD=third", "")?, (0, "nothing was restarted")).await?;
+    expect_exit(&fixture, &[], 0, &import(&fixture, "PASSWORD=third", "")?, (0, "nothing was restarted"))
+        .await?;
     assert_eq!(run_ok(&fixture, &[0], "run -- printenv PASSWORD").await?, "third\n");
     run_ok(&fixture, &[0], "start --wait").await?;
     fixture.power_off(0)?;
@@ -135,9 +145,10 @@ async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
 
     let stored = fs::read(fixture.fleet.agents[0].state.join("services/web/secrets/values.json"))?;
     let stored: serde_json::Value = serde_json::from_slice(&stored)?;
-    let batch = stored["values"].as_object().and_then(|it| it.keys().next()).context("a batch")?.clone();
+    let batch = stored["values"].as_object().and_then(|it| it.keys().next()).context("missing batch")?.clone();
     let values = vec![v1::SecretValue { batch, name: "PASSWORD".into(), value: String::new() }];
-    let channel = trust::connect_as(fixture.fleet.credentials_of(new)?, fixture.fleet.agents[0].address).await?;
+    let channel =
+        trust::connect_as(fixture.fleet.credentials_of(new)?, fixture.fleet.agents[0].address).await?;
     let refused =
         TransferClient::new(channel).secrets(v1::SecretValues { service: "web".into(), values }).await;
     assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);
@@ -186,8 +197,12 @@ async fn lost_secrets_block_start_until_set_again() -> Result<()> {
     run_ok(&fixture, &[0], &format!("cluster backup --to {}", backup.display())).await?;
     fixture.fleet.lose(0)?;
     let mut fixture = formed(fixture).await?;
-    run_ok(&fixture, &[0], &format!("cluster recover --from {} --lost h1 --reason fire --yes", backup.display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("cluster recover --from {} --lost h1 --reason fire --yes", backup.display()),
+    )
+    .await?;
     wait_for_output(&fixture, "status", "deployinator secrets grant h1 --service web").await?;
     run_ok(&fixture, &[0], "secrets grant h1").await?;
     wait_for_output(&fixture, "status", "deployinator secrets import FILE --service web").await?;
@@ -211,7 +226,9 @@ async fn invalid_input_is_refused_and_not_echoed() -> Result<()> {
         (&large, "64 KiB"),
     ] {
         assert!(
-            !expect_exit(&fixture, &[], 0, &import(&fixture, text, "")?, (5, error)).await?.contains("hunter2")
+            !expect_exit(&fixture, &[], 0, &import(&fixture, text, "")?, (5, error))
+                .await?
+                .contains("hunter2")
         );
     }
     for (command, end) in [

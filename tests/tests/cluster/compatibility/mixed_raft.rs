@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use api::v1;
 use demo::{fleet::SERVICE, programs::Released, releases::Recipe};
-use tests::{AgentCommand, TestFleet, by, client, show, poll_until};
+use tests::{AgentCommand, TestFleet, by, client, poll_until, show};
 use tokio::task::JoinSet;
 
 /// Agents take a snapshot every 1,000 entries and keep the last 500, so this many purge the start of the log.
@@ -158,23 +158,17 @@ async fn check_election_and_replication(
     wait_for_catch_up(&fixture, follower, other).await
 }
 
-async fn old_leader_replicates_to_new_follower(
-    release: Released,
-) -> Result<()> {
+async fn old_leader_replicates_to_new_follower(release: Released) -> Result<()> {
     check_election_and_replication(release, Version::Old(release), Version::New).await
 }
 
-async fn new_leader_replicates_to_old_follower(
-    release: Released,
-) -> Result<()> {
+async fn new_leader_replicates_to_old_follower(release: Released) -> Result<()> {
     check_election_and_replication(release, Version::New, Version::Old(release)).await
 }
 
 /// The successor needs the vote of the leader that stops. That leader's lease is still valid, so it grants the vote
 /// only if it recognises the request as a hand-over.
-async fn handover_between_versions_needs_no_timeout(
-    release: Released,
-) -> Result<()> {
+async fn handover_between_versions_needs_no_timeout(release: Released) -> Result<()> {
     let (mut fixture, Hosts { leader: first, follower: second, other: third }) = old_cluster(release).await?;
     restart_without_elections(&mut fixture, second, Version::New).await?;
     restart_without_elections(&mut fixture, third, Version::Old(release)).await?;

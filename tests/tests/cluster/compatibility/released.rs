@@ -20,7 +20,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::programs::Released;
-use tests::{AgentCommand, TestFleet, run_ok, for_each_recording, wait_for_new_cluster, show, web};
+use tests::{AgentCommand, TestFleet, for_each_recording, run_ok, show, wait_for_new_cluster, web};
 use tokio::{net::TcpListener, process::Command};
 
 /// Scripts that replace `ssh` and systemd.
@@ -62,10 +62,14 @@ async fn recorded_fleet_resumes_with_compatible_output(release: Released) -> Res
     let (_lock, mut fixture) = restored(release, "fleet.tar.gz", 3).await?;
     fixture.fleet.start_all()?;
     let status = fixture.all_on(SERVED).await?;
-    let service = web(&status).context("the service")?;
+    let service = web(&status).context("missing service")?;
     assert_eq!((service.quarantine.len(), service.migrations.len()), (2, 3));
-    let outcomes: Vec<_> =
-        fixture.history_at(0).await?.iter().map(|it| it.phase.clone().unwrap_or_default().outcome()).collect();
+    let outcomes: Vec<_> = fixture
+        .history_at(0)
+        .await?
+        .iter()
+        .map(|it| it.phase.clone().unwrap_or_default().outcome())
+        .collect();
     let completed = v1::Outcome::Completed;
     let rolled_back = v1::Outcome::RolledBack;
     assert_eq!(outcomes, [v1::Outcome::FailedInMigration, completed, rolled_back, completed, completed]);
@@ -114,7 +118,7 @@ async fn recorded_arguments_are_accepted(release: Released) -> Result<()> {
     let fixture = TestFleet::headless(1, "")?;
     for line in fs::read_to_string(recorded(release, "arguments.txt"))?.lines() {
         let mut words = line.split(' ');
-        let program = fixture.agent_program().with_file_name(words.next().context("a program")?);
+        let program = fixture.agent_program().with_file_name(words.next().context("missing program")?);
         // A trailing `--help` prevents any action, and succeeds only if all earlier arguments parse.
         let output = Command::new(program).args(words).arg("--help").stdin(Stdio::null()).output().await?;
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -15,7 +15,8 @@ use demo::{
 use model::fleet::SUPPORTED_LEVEL;
 use rustix::process::Pid;
 use tests::{
-    TestFleet, by, client, run_ok, for_each_release, host, keeper_of, phase_of, policy, service_pid, poll_until,
+    TestFleet, by, client, for_each_release, host, keeper_of, phase_of, policy, poll_until, run_ok,
+    service_pid,
 };
 
 /// The agent version that a host runs.
@@ -105,7 +106,7 @@ fn processes(fixture: &TestFleet) -> Result<Vec<(Pid, u32)>> {
 async fn finish_rollout(fixture: &mut TestFleet, push: &v1::PushResponse) -> Result<()> {
     let ended = fixture.watch(push).ended().await?;
     ensure!(ended.exit_code == 0, "unexpected result: {ended:#?}");
-    fixture.all_on(&push.release.as_ref().context("a release")?.id).await.map(drop)
+    fixture.all_on(&push.release.as_ref().context("missing release")?.id).await.map(drop)
 }
 
 /// Drains a host, upgrades its agent, and admits it again.
@@ -132,14 +133,12 @@ async fn run_outdated_agent(fixture: &mut TestFleet, number: usize, release: Rel
     let before = std::fs::read_to_string(&log).unwrap_or_default().len();
     Version::Released(release).install(&mut fixture.fleet.agents[number])?;
     fixture.fleet.start(number)?;
-    let status = poll_until("the older agent ends", async || fixture.fleet.take_ended(number)).await?;
+    let status = poll_until("the older agent exits", async || fixture.fleet.take_ended(number)).await?;
     ensure!(!status.success(), "unexpected result: {status}");
     Ok(std::fs::read_to_string(&log)?.split_off(before))
 }
 
-async fn fleet_level_rises_after_the_last_upgrade(
-    release: Released,
-) -> Result<()> {
+async fn fleet_level_rises_after_the_last_upgrade(release: Released) -> Result<()> {
     let (mut fixture, _) = old_fleet(release, 5).await?;
     let load = fixture.load()?;
     let before = processes(&fixture)?;
@@ -170,8 +169,10 @@ async fn fleet_level_rises_after_the_last_upgrade(
     wait_for_level(&fixture, Version::Next.level()).await?;
     fixture.fleet.stop(last).await?;
     fixture.fleet.start(last)?;
-    poll_until("the newer behaviour is on", async || (service_enrolments(&fixture, 0).await.ok()? == 1).then_some(()))
-        .await?;
+    poll_until("the newer behaviour is on", async || {
+        (service_enrolments(&fixture, 0).await.ok()? == 1).then_some(())
+    })
+    .await?;
     assert_eq!(processes(&fixture)?, before);
 
     // New agents can control the keepers that old agents started.
@@ -195,9 +196,7 @@ async fn push_through(fixture: &mut TestFleet, agents: &[usize]) -> Result<()> {
     Ok(())
 }
 
-async fn mixed_fleet_accepts_pushes_and_downgrades(
-    release: Released,
-) -> Result<()> {
+async fn mixed_fleet_accepts_pushes_and_downgrades(release: Released) -> Result<()> {
     let (mut fixture, _) = old_fleet(release, 3).await?;
     let load = fixture.load()?;
     for version in [Version::Current, Version::Released(release)] {
@@ -220,9 +219,7 @@ async fn mixed_fleet_accepts_pushes_and_downgrades(
     Ok(())
 }
 
-async fn outdated_agent_exits_with_advice_and_keeps_service(
-    release: Released,
-) -> Result<()> {
+async fn outdated_agent_exits_with_advice_and_keeps_service(release: Released) -> Result<()> {
     let (mut fixture, first) = old_fleet(release, 3).await?;
     let before = processes(&fixture)?;
     for number in 0..3 {
@@ -233,9 +230,13 @@ async fn outdated_agent_exits_with_advice_and_keeps_service(
     let supported = release.level;
     let fleet_level = Version::Next.level();
     let words = if release.level < 3 {
-        format!("this agent knows fleet level {supported}, the cluster is at {fleet_level}: install the release of")
+        format!(
+            "this agent knows fleet level {supported}, the cluster is at {fleet_level}: install the release of"
+        )
     } else {
-        format!("this agent supports fleet level {supported}, but the cluster is at {fleet_level}: install the version of")
+        format!(
+            "this agent supports fleet level {supported}, but the cluster is at {fleet_level}: install the version of"
+        )
     };
     fixture.fleet.stop(0).await?;
     for _ in 0..2 {
@@ -252,7 +253,7 @@ async fn outdated_agent_exits_with_advice_and_keeps_service(
         fixture.fleet.start(number)?;
         wait_for_agent(&fixture, number, Version::Next.level()).await?;
     }
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     assert_eq!(processes(&fixture)?[..3], before[..]);
     let same = poll_until("the agent has caught up", async || {
         let mine = fixture.events_at(0).await.ok()?;
@@ -265,12 +266,12 @@ async fn outdated_agent_exits_with_advice_and_keeps_service(
 
 async fn current_cli_rolls_back_repeatedly_on_old_agents(release: Released) -> Result<()> {
     let (mut fixture, first) = old_fleet(release, 1).await?;
-    let mut ids = vec![first.release.context("a release")?.id];
+    let mut ids = vec![first.release.context("missing release")?.id];
     for name in ["release-2", "release-3"] {
-        ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("a release")?.id);
+        ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("missing release")?.id);
     }
-    let to_the_last = format!("rollback --to {} --wait", ids[2]);
-    for (command, id) in [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&to_the_last, &ids[2])]
+    let rollback_to_last = format!("rollback --to {} --wait", ids[2]);
+    for (command, id) in [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&rollback_to_last, &ids[2])]
     {
         run_ok(&fixture, &[0], command).await?;
         fixture.all_on(id).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use api::v1;
 use demo::releases::Recipe;
-use tests::{AgentCommand, TestFleet, client, web, poll_until};
+use tests::{AgentCommand, TestFleet, client, poll_until, web};
 
 /// Agents wait 30 seconds for an unreachable host before they form a cluster without it.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(90);
@@ -52,13 +52,13 @@ async fn four_of_five_hosts_form_and_fifth_joins_later() -> Result<()> {
     let first = fixture.serve(&Recipe::good("release-1")).await?;
     fixture.fleet.start(2)?;
     fixture.fleet.wait_for("the fifth has enrolled", FORMING_TIMEOUT, has_hosts(5)).await?;
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn check_warns_if_bootstrap_expect_is_no_majority() -> Result<()> {
+async fn check_warns_if_bootstrap_expect_is_below_majority() -> Result<()> {
     const WARNING: &str = "warning: cluster.bootstrap_expect: two clusters can form";
     let fixture = expecting_three(6).await?;
     let daemon = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);

@@ -4,7 +4,9 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::{fleet::SERVICE, releases::Recipe};
 use rustix::process::Signal;
-use tests::{WAIT_TIMEOUT, TestFleet, by, client, run_ok, hold, host, phase_of, policy, show, run_cli, web, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, by, client, hold, host, phase_of, policy, poll_until, run_cli, run_ok, show, web,
+};
 use tonic::Code;
 
 /// Waits for `count` voters, none of them in `none_of`, and returns their hosts. Only a sole voter may have a learner.
@@ -43,7 +45,7 @@ async fn deploy(fixture: &mut TestFleet, at: usize, name: &str) -> Result<String
     let push = fixture.push_at(at, &source, Some(policy())).await??;
     let ended = fixture.watch(&push).ended().await?;
     ensure!(ended.exit_code == 0, "{name} ended with {ended:#?}");
-    let release = push.release.context("a release")?.id;
+    let release = push.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     Ok(release)
 }
@@ -53,7 +55,7 @@ async fn five_of_six() -> Result<(TestFleet, usize)> {
     let (fixture, _) = TestFleet::serving(6).await?;
     let voters = voters(&fixture, 0, 5, &[]).await?;
     let follower = (0..6).find(|number| !voters.contains(&fixture.fleet.agents[*number].host));
-    Ok((fixture, follower.context("a host that does not vote")?))
+    Ok((fixture, follower.context("missing non-voter")?))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +78,7 @@ async fn voter_removed_while_frozen_rejoins() -> Result<()> {
     assert_eq!(fixture.pids().await?, pids, "services must not restart");
     let release = deploy(&mut fixture, away, "release-2").await?;
     let status = fixture.wait_at(away, "the status is fresh", |status| !status.stale).await?;
-    let runs = host(&status, &name).and_then(|host| host.current.clone()).context("the current release")?;
+    let runs = host(&status, &name).and_then(|host| host.current.clone()).context("missing current release")?;
     assert_eq!(runs.id, release);
     assert_eq!(
         fixture.events_at(away).await?,
@@ -127,7 +129,10 @@ async fn lost_voter_is_replaced_only_after_removal() -> Result<()> {
     };
     fixture.wait_at(follower, "the lost host is silent", silent).await?;
     let shown = show(&fixture, follower).await?;
-    assert!(shown.voters.iter().any(|voter| voter.host == name), "an unreachable host must keep its vote: {shown:#?}");
+    assert!(
+        shown.voters.iter().any(|voter| voter.host == name),
+        "an unreachable host must keep its vote: {shown:#?}"
+    );
 
     remove(&fixture, follower, &name).await?;
     let after = voters(&fixture, follower, 5, std::slice::from_ref(&name)).await?;
@@ -138,10 +143,9 @@ async fn lost_voter_is_replaced_only_after_removal() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn wiped_host_reuses_its_name_only_after_removal()
--> Result<()> {
+async fn wiped_host_reuses_its_name_only_after_removal() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(5).await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let before = show(&fixture, 0).await?.voters;
     fixture.fleet.lose(3)?;
     fixture.fleet.start(3)?;
@@ -195,7 +199,7 @@ async fn retire(fixture: &mut TestFleet, at: usize, number: usize) -> Result<()>
 async fn all_hosts_can_be_replaced_during_rollouts() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(5).await?;
     let load = fixture.load()?;
-    let mut release = first.release.context("a release")?.id;
+    let mut release = first.release.context("missing release")?.id;
     let mut rollouts = vec![first.rollout];
     for number in 0..5 {
         let joiner = fixture.fleet.add()?;
@@ -211,12 +215,12 @@ async fn all_hosts_can_be_replaced_during_rollouts() -> Result<()> {
         }
         let source = fixture.release(&recipe)?;
         let push = fixture.push_at(joiner, &source, Some(policy())).await??;
-        wait_until_serving(&fixture, joiner, &name, &push.release.clone().context("a release")?.id).await?;
+        wait_until_serving(&fixture, joiner, &name, &push.release.clone().context("missing release")?.id).await?;
         retire(&mut fixture, joiner, number).await?;
         let gone: Vec<usize> = (0..=number).collect();
         let ended = fixture.watch_without(&push, &gone).ended().await?;
         ensure!((ended.outcome(), ended.exit_code) == (v1::Outcome::Completed, 0), "{ended:#?}");
-        release = push.release.context("a release")?.id;
+        release = push.release.context("missing release")?.id;
         rollouts.push(push.rollout);
     }
     let totals = load.stop().await;
@@ -226,11 +230,11 @@ async fn all_hosts_can_be_replaced_during_rollouts() -> Result<()> {
     let after = voters(&fixture, 9, 5, &originals).await?;
     assert_eq!(after.len(), 5, "{after:?}");
     let status = fixture.all_on(&release).await?;
-    let web = web(&status).context("the service")?;
+    let web = web(&status).context("missing service")?;
     let hosts: Vec<&str> = web.hosts.iter().map(|host| &*host.host).collect();
-    assert_eq!(hosts, ["h10", "h6", "h7", "h8", "h9"], "no host of the first five is left");
+    assert_eq!(hosts, ["h10", "h6", "h7", "h8", "h9"], "all five original hosts should be gone");
     let history: Vec<u64> = fixture.history_at(9).await?.iter().rev().map(|rollout| rollout.id).collect();
-    assert_eq!(history, rollouts, "every rollout is remembered, in order");
+    assert_eq!(history, rollouts, "history should list every rollout in order");
     let same = poll_until("the agents have the same events", async || {
         let events = fixture.events_at(9).await.ok()?;
         let others = fixture.events_at(5).await.ok()?;
@@ -256,7 +260,7 @@ async fn single_host_survives_restart_and_replacement() -> Result<()> {
     let other = fixture.fleet.add()?;
     fixture.fleet.start(other)?;
     wait_until_serving(&fixture, other, "h2", &release).await?;
-    assert_eq!(voters(&fixture, other, 1, &[]).await?, ["h1"], "two hosts have one voter");
+    assert_eq!(voters(&fixture, other, 1, &[]).await?, ["h1"], "two hosts should have one voter");
     retire(&mut fixture, other, 0).await?;
     assert_eq!(voters(&fixture, other, 1, &[]).await?, ["h2"]);
     deploy(&mut fixture, other, "release-3").await?;
@@ -290,9 +294,10 @@ async fn bootstrap_without_host_lets_it_join_later() -> Result<()> {
     };
     fixture.fleet.wait_for("h3 serves", WAIT_TIMEOUT, is_serving).await?;
     assert_eq!(show(&fixture, 2).await?.cluster, cluster, "a second cluster formed");
-    assert_eq!(fixture.answers().await?, vec![first.release.context("a release")?.id; 3]);
+    assert_eq!(fixture.answers().await?, vec![first.release.context("missing release")?.id; 3]);
     assert_eq!(fixture.migrations_of("release-1"), 1);
-    let three =
-        poll_until("three hosts vote", async || (show(&fixture, 2).await.ok()?.voters.len() == 3).then_some(()));
+    let three = poll_until("three hosts vote", async || {
+        (show(&fixture, 2).await.ok()?.voters.len() == 3).then_some(())
+    });
     three.await
 }

@@ -6,7 +6,9 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, cluster_backup_response::Item};
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Signal, kill_process};
-use tests::{WAIT_TIMEOUT, TestFleet, client, exit_of, host, next_of, policy, service_pid, show, web, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, client, exit_of, host, next_of, policy, poll_until, service_pid, show, web,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -58,7 +60,7 @@ async fn lost_majority_fails_push_but_keeps_services() -> Result<()> {
     assert_eq!(fixture.pids().await?, pids);
     let push = fixture.push(&source, policy()).await?;
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -90,11 +92,11 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
     let source = fixture.release(&bad)?;
     let failed = fixture.push(&source, policy()).await?;
     assert_eq!(fixture.watch(&failed).ended().await?.exit_code, 1);
-    let failed = failed.release.context("a release")?.id;
+    let failed = failed.release.context("missing release")?.id;
 
     let joiner = fixture.fleet.add()?;
     fixture.fleet.start(joiner)?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let is_serving = |status: &v1::StatusResponse| {
         host(status, "h4").is_some_and(|host| {
             host.current.as_ref().is_some_and(|current| current.id == release)
@@ -105,7 +107,7 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
     };
     fixture.fleet.wait_for("h4 serves release 1", WAIT_TIMEOUT, is_serving).await?;
     assert_eq!(fixture.answers().await?, vec![release.clone(); 4]);
-    assert_eq!(fixture.history_at(joiner).await?.len(), 2, "no rollout was needed");
+    assert_eq!(fixture.history_at(joiner).await?.len(), 2, "no rollout should be needed");
     assert_eq!(fixture.migrations_of("release-1"), 1, "the migration must not run again");
     let after = fixture.pids().await?;
     assert!(pids.iter().all(|(host, pid)| after[host] == *pid), "{pids:?} {after:?}");
@@ -134,14 +136,14 @@ async fn new_host_gets_the_last_completed_release() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-3"))?;
     let push = fixture.push_at(joiner, &source, Some(policy())).await??;
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     assert_eq!(fixture.answers().await?.len(), 4);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn forming_waits_for_and_names_missing_host() -> Result<()> {
+async fn bootstrap_waits_for_and_reports_missing_host() -> Result<()> {
     let mut fixture = TestFleet::new(3).await?;
     fixture.fleet.start(0)?;
     fixture.fleet.start(1)?;
@@ -158,8 +160,7 @@ async fn forming_waits_for_and_names_missing_host() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uncommitted_push_is_uncertain_and_applies_once()
--> Result<()> {
+async fn uncommitted_push_is_uncertain_and_applies_once() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let leader = fixture.leader().await?;
     let others: Vec<usize> = (0..3).filter(|number| *number != leader).collect();
@@ -200,7 +201,8 @@ async fn follower_reads_from_last_responsive_voter() -> Result<()> {
     fixture.wait_at(follower, "an agent without a replica returns the last voter's state", known).await?;
     let follower_client = client(fixture.fleet.agents[follower].address).await?;
     let about = poll_until("the follower returns a backup", async || {
-        let mut parts = follower_client.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
+        let mut parts =
+            follower_client.clone().cluster_backup(v1::ClusterBackupRequest {}).await.ok()?.into_inner();
         parts.message().await.ok()??.item
     });
     let Item::About(about) = about.await? else { bail!("the backup has no header") };

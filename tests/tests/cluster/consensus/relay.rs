@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use api::v1::{self, agent_client::AgentClient};
 use demo::{programs::Released, releases::Recipe, trust};
 use serde_json::json;
-use tests::{TestFleet, Network, host, show, poll_until};
+use tests::{Network, TestFleet, host, poll_until, show};
 use tonic::{Code, transport::Channel};
 
 const DEFAULT: &str = "[cluster]\n";
@@ -42,7 +42,9 @@ async fn restart(fixture: &mut TestFleet, numbers: &[usize], (old, new): (&str, 
         let config = &fixture.fleet.agents[number].config;
         fs::write(config, fs::read_to_string(config)?.replace(old, new))?;
         fixture.fleet.start(number)?;
-        fixture.wait_at(number, "the agent is back", |status| !status.stale && status.leader.is_some()).await?;
+        fixture
+            .wait_at(number, "the agent is back", |status| !status.stale && status.leader.is_some())
+            .await?;
     }
     Ok(())
 }
@@ -59,7 +61,9 @@ async fn make_leader(fixture: &mut TestFleet, voter: usize, follower: usize) -> 
         fixture.fleet.stop(third).await?;
         restart(fixture, &[leader], UNCHANGED).await?;
         fixture.fleet.start(third)?;
-        fixture.wait_at(third, "the agent is back", |status| !status.stale && status.leader.is_some()).await?;
+        fixture
+            .wait_at(third, "the agent is back", |status| !status.stale && status.leader.is_some())
+            .await?;
     }
     bail!("leadership did not move to {}", fixture.fleet.agents[voter].host)
 }
@@ -95,8 +99,7 @@ async fn wait_for_sighting(fixture: &TestFleet, roles: &Roles) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn relayed_host_updates_and_survives_member_loss()
--> Result<()> {
+async fn relayed_host_updates_and_survives_member_loss() -> Result<()> {
     let (mut fixture, network) = TestFleet::proxied(4).await?;
     let voters = roles(&mut fixture).await?.voters;
     enable_relaying(&mut fixture, &voters).await?;
@@ -111,7 +114,11 @@ async fn relayed_host_updates_and_survives_member_loss()
 }
 
 /// Waits until the follower follows its assigned member, and returns that member.
-async fn wait_for_assigned_member(fixture: &mut TestFleet, voters: &[usize], follower: usize) -> Result<usize> {
+async fn wait_for_assigned_member(
+    fixture: &mut TestFleet,
+    voters: &[usize],
+    follower: usize,
+) -> Result<usize> {
     let hash: usize = fixture.fleet.agents[follower].host.bytes().map(usize::from).sum();
     poll_until("the host follows its assigned member, which does not lead", async || {
         let leader = fixture.leader().await.ok()?;
@@ -133,7 +140,10 @@ async fn host_prefers_assigned_member_unless_it_leads() -> Result<()> {
     voters.sort_unstable();
     let own = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
     fixture.fleet.stop(own).await?;
-    poll_until("the host follows another member", async || followed(&fixture, follower).filter(|member| *member != own)).await?;
+    poll_until("the host follows another member", async || {
+        followed(&fixture, follower).filter(|member| *member != own)
+    })
+    .await?;
     fixture.fleet.start(own)?;
     let own = wait_for_assigned_member(&mut fixture, &voters, follower).await?;
 
@@ -147,8 +157,7 @@ async fn host_prefers_assigned_member_unless_it_leads() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn host_follows_leader_only_as_last_resort()
--> Result<()> {
+async fn host_follows_leader_only_as_last_resort() -> Result<()> {
     let (mut fixture, network) = TestFleet::proxied(4).await?;
     let Roles { mut voters, follower, .. } = roles(&mut fixture).await?;
     enable_relaying(&mut fixture, &voters).await?;
@@ -240,7 +249,7 @@ async fn only_members_relay_and_only_for_one_hop() -> Result<()> {
             enable_relaying(&mut fixture, &voters).await?;
         }
         let Roles { leader, voters, follower } = roles(&mut fixture).await?;
-        let member = voters.into_iter().find(|voter| *voter != leader).context("another voter")?;
+        let member = voters.into_iter().find(|voter| *voter != leader).context("no other voter")?;
         let cluster = show(&fixture, leader).await?.cluster;
         let other = &fixture.fleet.agents[leader].host;
         let report = json!({ "host": other, "service": "web", "report": { "runs": { "release": null } } });

@@ -5,7 +5,8 @@ use api::v1::{self, MigrationWord, Outcome, RolloutWord};
 use demo::{fleet::SERVICE, releases::Recipe};
 use rustix::process::Signal;
 use tests::{
-    WAIT_TIMEOUT, TestFleet, by, client, exit_of, hold, keeper_of, policy, rollout_word, signal, web, poll_until,
+    TestFleet, WAIT_TIMEOUT, by, client, exit_of, hold, keeper_of, policy, poll_until, rollout_word, signal,
+    web,
 };
 
 /// Pushes release 2, and waits until its migration runs. Also returns the index of the migrating host.
@@ -15,8 +16,9 @@ async fn migrating(migrate_ms: u64) -> Result<(TestFleet, v1::PushResponse, usiz
     let push = fixture.push(&source, policy()).await?;
     let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
     let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("the migration lock")?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(())).await?;
+    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("missing migration lock")?;
+    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(()))
+        .await?;
     let number = fixture.number(&lock.host)?;
     Ok((fixture, push, number))
 }
@@ -50,11 +52,12 @@ async fn unknown_migration_result_waits_for_operator() -> Result<()> {
         hold(status, "halted").is_some() || hold(status, "migration_unknown").is_some()
     };
     let status = fixture.fleet.wait_for("a hold reports the unknown result", WAIT_TIMEOUT, is_held).await?;
-    let release = push.release.clone().context("a release")?.id;
-    let migration = web(&status).and_then(|web| web.migrations.iter().find(|migration| migration.release == release));
-    let state = migration.and_then(|migration| migration.state.clone()).context("the migration's state")?;
+    let release = push.release.clone().context("missing release")?.id;
+    let migration =
+        web(&status).and_then(|web| web.migrations.iter().find(|migration| migration.release == release));
+    let state = migration.and_then(|migration| migration.state.clone()).context("missing migration's state")?;
     assert_eq!(state.word(), MigrationWord::Unknown, "{state:#?}");
-    assert_eq!(fixture.pids().await?, before, "no host was disturbed");
+    assert_eq!(fixture.pids().await?, before, "no host should change");
 
     let mut resolve = v1::ResolveMigrationRequest {
         service: SERVICE.into(),
@@ -89,7 +92,7 @@ async fn per_host_migrations_run_once_each_in_sequence() -> Result<()> {
         let Some(v1::event::Detail::Migration(moved)) = &event.detail else { continue };
         match moved.state.as_ref().map(v1::MigrationState::word) {
             Some(MigrationWord::Running) => {
-                assert!(running.is_none() || running == event.host, "two at once:{}", watch.seen());
+                assert!(running.is_none() || running == event.host, "migrations overlapped:{}", watch.seen());
                 running.clone_from(&event.host);
             }
             _ => running = None,

@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 use api::v1;
 use demo::{programs::Released, releases::Recipe};
 use model::fleet::SUPPORTED_LEVEL;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, hold, wait_for_output, service_pid, web, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, expect_exit, hold, poll_until, run_ok, service_pid, wait_for_output, web,
+};
 
 const WORKER: &str = "[service.worker]\ncommand = ['bin/worker']\n";
 const BOTH: &str = "--service web --service worker --wait";
@@ -81,10 +83,16 @@ async fn releases_below_the_floor_never_start() -> Result<()> {
 
     for command in ["rollback", "rollback --dry-run", &format!("rollback --to {old}"), &format!("push {old}")]
     {
-        let refusal = expect_refusal(&fixture, command, "schema version 1, but the database needs at least 2").await?;
+        let refusal =
+            expect_refusal(&fixture, command, "schema version 1, but the database needs at least 2").await?;
         assert!(refusal.contains("schema set 1"), "{refusal}");
     }
-    expect_refusal(&fixture, &format!("push {}", fixture.release(&Recipe::good("plain"))?), "schema version 0").await?;
+    expect_refusal(
+        &fixture,
+        &format!("push {}", fixture.release(&Recipe::good("plain"))?),
+        "schema version 0",
+    )
+    .await?;
 
     // The last release of h3 is below the floor.
     for host in [1, 2] {
@@ -159,7 +167,7 @@ async fn silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
     run_ok(&fixture, &[0], "hosts include h3").await?;
     wait_for_output(&fixture, "rollback --dry-run", "needs at least 2").await?;
     let status = fixture.fleet.status().await?;
-    let completed = web(&status).and_then(|web| web.completed.clone()).context("a release")?;
+    let completed = web(&status).and_then(|web| web.completed.clone()).context("missing release")?;
     assert_eq!(fixture.answers().await?, vec![completed.id; 3]);
     Ok(())
 }
@@ -186,7 +194,8 @@ async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
     fs::write(&manifest, fs::read_to_string(&manifest)? + "[environment]\nB = 'release'\n")?;
     script(&hook, "while :; do sleep 1; done")?;
     set_policy(&fixture, "web", "deadlines.migrate = '1s'").await?;
-    expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1")).await?;
+    expect_exit(&fixture, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1"))
+        .await?;
     assert!(!demo::reaper::descendants().into_iter().any(|pid| demo::reaper::uses_dir(pid, hook.as_ref())));
     assert_eq!((service_pid(&fixture.fleet.agents[0])?, fixture.migrations_of("g2")), (pid, 0));
 
@@ -204,7 +213,8 @@ async fn backup_hook_times_out_and_gets_only_host_variables() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older release"]
 async fn schema_features_are_refused_with_an_older_agent() -> Result<()> {
-    let mut fixture = TestFleet::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
+    let mut fixture =
+        TestFleet::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
     fixture.fleet.agents[0].program = Some(Released::SECOND.agent()?);
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
@@ -212,7 +222,8 @@ async fn schema_features_are_refused_with_an_older_agent() -> Result<()> {
     let plain = fixture.release(&Recipe::good("plain"))?;
     for arguments in [source.clone(), format!("{plain} --downtime"), format!("{plain} --service worker")] {
         for agent in [1, 0] {
-            expect_exit(&fixture, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade")).await?;
+            expect_exit(&fixture, &[], agent, &format!("push {arguments} --service web"), (5, "upgrade"))
+                .await?;
         }
     }
     assert_eq!(fixture.history_at(1).await?, []);
@@ -236,7 +247,8 @@ async fn push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
     set_policy(&fixture, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
     expect_exit(&fixture, &[], 0, &format!("push {new} worker --until held"), (3, "review")).await?;
     for option in ["--dry-run", "--until held"] {
-        let output = expect_exit(&fixture, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
+        let output =
+            expect_exit(&fixture, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
         assert!(output.contains("--service worker"), "{output}");
     }
     Ok(())

@@ -9,7 +9,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, watch_response::Item};
 use demo::{fleet::SERVICE, releases::Recipe};
-use tests::{RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, by, client, exit_of, memory_mib, policy, run_cli, poll_until};
+use tests::{
+    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, by, client, exit_of, memory_mib, policy, poll_until, run_cli,
+};
 use tokio::{
     net::TcpStream,
     task::JoinSet,
@@ -34,7 +36,7 @@ async fn read_to_end(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::End
     loop {
         let message =
             timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for a message of a watch")??;
-        match message.context("the watch ended without the end of its rollout")?.item.context("an item")? {
+        match message.context("the watch ended without the end of its rollout")?.item.context("missing item")? {
             Item::Event(event) => {
                 let at = event.cursor.map(|cursor| (cursor.revision, cursor.index));
                 ensure!(last < at, "{at:?} came after {last:?}");
@@ -74,7 +76,7 @@ async fn stalled_clients_block_nothing_and_catch_up() -> Result<()> {
         let mut last = None;
         while last < push.after.map(|after| after.revision) {
             let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
-            if let Some(v1::events_response::Item::Event(event)) = message.context("an event")?.item {
+            if let Some(v1::events_response::Item::Event(event)) = message.context("missing event")?.item {
                 let at = event.cursor.map(|cursor| cursor.revision);
                 ensure!(last <= at, "{at:?} came after {last:?}");
                 last = at;
@@ -188,7 +190,7 @@ async fn thousand_watchers_all_see_the_rollout_end() -> Result<()> {
     assert_eq!(watching.len(), 1000);
     // The agent still serves other clients.
     let start = Instant::now();
-    fixture.fleet.status_of(busy).await.context("the busy agent answers")?;
+    fixture.fleet.status_of(busy).await.context("busy agent should respond")?;
     eprintln!("with a thousand watchers a status took {:?}", start.elapsed());
     let after = memory_mib(fixture.fleet.pid(busy)?)?;
     eprintln!("the agent grew from {before} to {after} MiB");
@@ -238,7 +240,13 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
     };
     let events = v1::EventsRequest { service: None, after: None, follow: true, with_system: true };
     refused(client(agent).await?.events(events).await.expect_err("the stream limit is reached"));
-    refused(client(agent).await?.watch(watch_request(first.rollout)).await.expect_err("the stream limit is reached"));
+    refused(
+        client(agent)
+            .await?
+            .watch(watch_request(first.rollout))
+            .await
+            .expect_err("the stream limit is reached"),
+    );
     let (code, text) = run_cli(&fixture, &[0], "events").await?;
     ensure!(code == 69 && text.contains("2048 watches"), "{code}: {text}");
     fixture.fleet.status_of(0).await.context("other calls should still work")?;
@@ -251,7 +259,7 @@ async fn streams_over_the_limit_are_refused_until_one_ends() -> Result<()> {
     for mut stream in streams {
         loop {
             let message = timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for an event")??;
-            let Some(v1::events_response::Item::Event(event)) = message.context("an event")?.item else {
+            let Some(v1::events_response::Item::Event(event)) = message.context("missing event")?.item else {
                 continue;
             };
             if event.kind == "rollout_began" && event.rollout == Some(push.rollout) {
@@ -348,7 +356,7 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     while let Some(batch) = pushing.join_next().await {
         answers.extend(batch??);
     }
-    assert_eq!(answers.len(), 720, "each push has an answer");
+    assert_eq!(answers.len(), 720, "each push should get a response");
     let mut created: BTreeMap<u64, usize> = BTreeMap::new();
     let mut refused: BTreeMap<String, usize> = BTreeMap::new();
     for (index, answer) in &answers {
@@ -365,15 +373,18 @@ async fn push_flood_gets_consistent_responses() -> Result<()> {
     }
     eprintln!("{} rollouts were made; refused: {refused:#?}", created.len());
     for (index, push) in answers.iter().filter_map(|(index, answer)| Some((index, answer.as_ref().ok()?))) {
-        ensure!(created.get(&push.rollout) == Some(index), "{push:?} joined a rollout that was not created for source {index}");
+        ensure!(
+            created.get(&push.rollout) == Some(index),
+            "{push:?} joined a rollout that was not created for source {index}"
+        );
     }
     // Each rollout superseded the previous one, and the last one completes.
-    let last = *created.keys().next_back().context("a rollout")?;
+    let last = *created.keys().next_back().context("missing rollout")?;
     let push =
         answers.iter().find_map(|(_, answer)| answer.as_ref().ok().filter(|push| push.rollout == last));
-    let push = push.context("the last push")?.clone();
+    let push = push.context("missing last push")?.clone();
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;
     let open: BTreeSet<u64> =
         history.iter().filter(|past| past.ended_ms.is_none()).map(|past| past.id).collect();

@@ -6,7 +6,10 @@ use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::{Bad, Recipe};
 use rustix::process::Signal;
-use tests::{RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, ahead_by_secs, keeper_of, policy, service_pid, signal, web, poll_until};
+use tests::{
+    RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, ahead_by_secs, keeper_of, policy, poll_until, service_pid,
+    signal, web,
+};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -44,9 +47,13 @@ async fn rollouts_tolerate_hours_of_clock_skew() -> Result<()> {
     let mut rollout = RolloutUnderLoad::push(&mut fixture, bad, policy).await?;
     rollout.watch.until_phase(HostPhase::Probing).await?;
     let status = fixture.fleet.status().await?;
-    let web = web(&status).context("the service")?;
+    let web = web(&status).context("missing service")?;
     let limit_ms = u64::try_from(WAIT_TIMEOUT.as_millis())?;
-    assert!(web.holds.iter().all(|hold| hold.lasted_ms < limit_ms), "no hold lasts for hours: {:#?}", web.holds);
+    assert!(
+        web.holds.iter().all(|hold| hold.lasted_ms < limit_ms),
+        "no hold should last for hours: {:#?}",
+        web.holds
+    );
     assert!(
         web.hosts.iter().all(|host| host.silent_ms.is_none_or(|silent| silent < limit_ms)),
         "{:#?}",

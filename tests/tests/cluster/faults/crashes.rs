@@ -4,7 +4,9 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, keeper_of, phase_of, policy, service_pid, signal, web, poll_until};
+use tests::{
+    AgentCommand, TestFleet, WAIT_TIMEOUT, keeper_of, phase_of, policy, poll_until, service_pid, signal, web,
+};
 
 /// Each attempt uses a new fleet.
 const MAX_ATTEMPTS: usize = 6;
@@ -55,7 +57,7 @@ async fn try_crash_holder(phase: HostPhase) -> Result<bool> {
 
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    let release = push.release.context("a release")?.id;
+    let release = push.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()), "{}", watch.seen());
@@ -109,7 +111,7 @@ async fn rollout_survives_leader_crash() -> Result<()> {
     fixture.fleet.start(leader)?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert_eq!(fixture.migrations_of("release-2"), 1);
@@ -133,7 +135,7 @@ async fn rollout_survives_crash_of_all_agents() -> Result<()> {
     fixture.fleet.start_all()?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert_eq!(fixture.migrations_of("release-2"), 1);
@@ -167,8 +169,9 @@ async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
     let agent = &fixture.fleet.agents[0];
     let keeper = keeper_of(agent)?;
     signal(keeper, Signal::KILL)?;
-    let renewed =
-        poll_until("another keeper has the service", async || keeper_of(agent).ok().filter(|now| *now != keeper));
+    let renewed = poll_until("another keeper has the service", async || {
+        keeper_of(agent).ok().filter(|now| *now != keeper)
+    });
     renewed.await?;
     assert_eq!(fixture.pids().await?, expected, "a keeper was killed");
 
@@ -177,7 +180,7 @@ async fn service_survives_agent_and_keeper_crashes() -> Result<()> {
     let push = fixture.push(&source, policy()).await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     expected = fixture.pids().await?;
@@ -234,13 +237,13 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
         })
     };
     let status = fixture.wait_at(witness, "a hold names the silent holder", named).await?;
-    let web = web(&status).context("the service")?;
+    let web = web(&status).context("missing service")?;
     assert_eq!(
-        web.slots.as_ref().context("slots")?.holders,
+        web.slots.as_ref().context("missing slots")?.holders,
         std::slice::from_ref(&holder),
         "no other host may hold a slot"
     );
-    let hold = web.holds.iter().find(|hold| hold.name == "host_silent").context("the hold")?;
+    let hold = web.holds.iter().find(|hold| hold.name == "host_silent").context("missing hold")?;
     assert!(hold.lasted_ms < u64::try_from(WAIT_TIMEOUT.as_millis())?, "implausible duration: {hold:#?}");
 
     fixture.fleet.signal(number, Signal::CONT)?;
@@ -248,7 +251,7 @@ async fn silent_holder_keeps_its_slot_and_is_reported() -> Result<()> {
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
     assert_eq!(phase_count(&watch.events, &holder, HostPhase::Starting), 1, "{}", watch.seen());
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())

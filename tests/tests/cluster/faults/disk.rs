@@ -8,7 +8,7 @@ mod reserve;
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
-use tests::{Disk, RolloutUnderLoad, TestFleet, host, policy, web, with_own_mounts, poll_until};
+use tests::{Disk, RolloutUnderLoad, TestFleet, host, policy, poll_until, web, with_own_mounts};
 
 fn slow_release() -> Recipe {
     Recipe { start_ms: 4000, ..Recipe::good("release-2") }
@@ -40,7 +40,11 @@ async fn expect_write_failure(fixture: &mut TestFleet, number: usize, cause: &st
 
 /// Breaks the leader's or the slot holder's disk during a rollout, and checks that only its agent exits. Then repairs
 /// the disk and restarts the agent.
-async fn check_disk_fault(on_leader: bool, break_disk: fn(&mut Disk) -> Result<()>, cause: &str) -> Result<()> {
+async fn check_disk_fault(
+    on_leader: bool,
+    break_disk: fn(&mut Disk) -> Result<()>,
+    cause: &str,
+) -> Result<()> {
     let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
     let leader = fixture.leader().await?;
     let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
@@ -85,39 +89,35 @@ async fn leader_exits_on_full_disk_and_is_replaced() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn holder_exits_on_read_only_disk_and_resumes_later() -> Result<()> {
-    with_own_mounts(|| check_disk_fault(false, |disk| disk.make_read_only(""), "Read-only file system"),
-    )
-    .await
+    with_own_mounts(|| check_disk_fault(false, |disk| disk.make_read_only(""), "Read-only file system")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
 async fn staging_waits_for_disk_space() -> Result<()> {
     with_own_mounts(|| async {
-            let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
-            // Enough for the small files of an agent and its keeper, not for a release.
-            disks[1].leave_room_for(4)?;
-            let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
-            let is_reported = |status: &v1::StatusResponse| {
-                host(status, "h2")
-                    .is_some_and(|host| host.stage_trouble().contains("No space left on device"))
-                    && web(status).is_some_and(|web| {
-                        web.holds.iter().any(|hold| hold.name == "staging" && hold.text.contains("h2"))
-                    })
-            };
-            fixture.fleet.wait_for("a hold says why h2 has not staged", tests::WAIT_TIMEOUT, is_reported).await?;
-            // Fill the disk before freeing inodes, or staging could succeed in between.
-            disks[1].fill_leaving(32 << 20)?;
-            disks[1].make_room_for_files()?;
-            let is_reported = |status: &v1::StatusResponse| {
-                host(status, "h2").is_some_and(|host| host.stage_trouble().contains("of free space"))
-            };
-            fixture.fleet.wait_for("h2 says how much it needs", tests::WAIT_TIMEOUT, is_reported).await?;
-            disks[1].repair()?;
-            rollout.watch = fixture.watch(&rollout.push);
-            rollout.verify_outcome(&mut fixture).await?;
-            Ok(())
-        },
-    )
+        let (mut fixture, mut disks) = TestFleet::with_disks(3).await?;
+        // Enough for the small files of an agent and its keeper, not for a release.
+        disks[1].leave_room_for(4)?;
+        let mut rollout = RolloutUnderLoad::push(&mut fixture, slow_release(), policy()).await?;
+        let is_reported = |status: &v1::StatusResponse| {
+            host(status, "h2").is_some_and(|host| host.stage_trouble().contains("No space left on device"))
+                && web(status).is_some_and(|web| {
+                    web.holds.iter().any(|hold| hold.name == "staging" && hold.text.contains("h2"))
+                })
+        };
+        fixture.fleet.wait_for("a hold says why h2 has not staged", tests::WAIT_TIMEOUT, is_reported).await?;
+        // Fill the disk before freeing inodes, or staging could succeed in between.
+        disks[1].fill_leaving(32 << 20)?;
+        disks[1].make_room_for_files()?;
+        let is_reported = |status: &v1::StatusResponse| {
+            host(status, "h2").is_some_and(|host| host.stage_trouble().contains("of free space"))
+        };
+        fixture.fleet.wait_for("h2 says how much it needs", tests::WAIT_TIMEOUT, is_reported).await?;
+        disks[1].repair()?;
+        rollout.watch = fixture.watch(&rollout.push);
+        rollout.verify_outcome(&mut fixture).await?;
+        Ok(())
+    })
     .await
 }

@@ -5,7 +5,8 @@ use api::v1::{self, HostPhase};
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Pid, Signal};
 use tests::{
-    RolloutUnderLoad, TestFleet, answer, exit_of, keeper_of, policy, service_pids, signal as send, web, poll_until,
+    RolloutUnderLoad, TestFleet, answer, exit_of, keeper_of, policy, poll_until, service_pids,
+    signal as send, web,
 };
 
 /// Whether a hold says that this host is silent.
@@ -133,7 +134,7 @@ async fn freeze_host(phase: HostPhase, policy: v1::Policy) -> Result<()> {
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
     let failed = watch.events.iter().find(|event| event.kind == "host_failed");
     assert!(failed.is_none(), "{failed:#?}");
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     Ok(())
 }
 

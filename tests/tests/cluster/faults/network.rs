@@ -8,7 +8,7 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{RolloutUnderLoad, TestFleet, Network, client, host, policy, web, poll_until};
+use tests::{Network, RolloutUnderLoad, TestFleet, client, host, policy, poll_until, web};
 use tonic::Code;
 
 /// A release that starts slowly enough to inject a fault while it is probed.
@@ -50,7 +50,7 @@ async fn leader_that_cannot_receive_is_replaced() -> Result<()> {
 async fn isolate_holder(recipe: Recipe) -> Result<()> {
     let bad = recipe.bad.is_some();
     let (mut fixture, network) = TestFleet::proxied(3).await?;
-    let before = fixture.answers().await?.pop().context("a host")?;
+    let before = fixture.answers().await?.pop().context("missing host")?;
     let policy = v1::Policy { healthy_deadline_ms: Some(2500), ..policy() };
     let mut rollout = RolloutUnderLoad::push(&mut fixture, recipe, policy).await?;
     let holder = rollout.watch.until_phase(HostPhase::Probing).await?;
@@ -62,12 +62,14 @@ async fn isolate_holder(recipe: Recipe) -> Result<()> {
         !status.stale && web(status).is_some_and(|web| web.holds.iter().any(silent))
     };
     let status = fixture.wait_at(witness, "a hold names the holder that was cut off", named).await?;
-    let slots = web(&status).and_then(|web| web.slots.clone()).context("slots")?;
+    let slots = web(&status).and_then(|web| web.slots.clone()).context("missing slots")?;
     assert_eq!(slots.holders, std::slice::from_ref(&holder), "no other host may hold a slot");
     let last = if bad { before } else { rollout.release()? };
     let ip = fixture.fleet.agents[number].address.ip();
-    poll_until("the holder has finished alone", async || tests::answer(ip).await.ok().filter(|now| *now == last))
-        .await?;
+    poll_until("the holder has finished alone", async || {
+        tests::answer(ip).await.ok().filter(|now| *now == last)
+    })
+    .await?;
     network.heal();
     rollout.verify_outcome(&mut fixture).await?;
     let status = fixture.fleet.status().await?;
@@ -100,7 +102,10 @@ async fn lagging_agent_does_not_deny_an_unseen_rollout() -> Result<()> {
     let refused = client(fixture.fleet.agents[behind].address).await?.watch(request).await.err();
     let refused = refused.context("the agent accepted a watch of an unseen rollout")?;
     assert_eq!((refused.code(), tests::exit_of(&refused)), (Code::OutOfRange, Some(69)), "{refused}");
-    assert!(refused.message().contains(&fixture.fleet.agents[leader].host), "the error should name the leader: {refused}");
+    assert!(
+        refused.message().contains(&fixture.fleet.agents[leader].host),
+        "the error should name the leader: {refused}"
+    );
     Ok(())
 }
 

@@ -11,7 +11,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use api::v1;
 use demo::releases::{Bad, Recipe};
-use tests::{ProcessFault, Rng, RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, Victim, Network, policy, seeded, with_own_mounts};
+use tests::{
+    Network, ProcessFault, Rng, RolloutUnderLoad, TestFleet, Victim, WAIT_TIMEOUT, policy, seeded,
+    with_own_mounts,
+};
 use tokio::time::{Instant, sleep};
 
 /// A release whose steps last long enough for faults to hit them.
@@ -30,7 +33,11 @@ fn random_policy(rng: &mut Rng) -> v1::Policy {
     v1::Policy { healthy_deadline_ms: Some(4000), soak_ms: Some(rng.pick(&[200, 600])), ..policy() }
 }
 
-async fn run_with_faults(mut rng: Rng, bad: Option<Bad>, draw: fn(&mut Rng, usize) -> Vec<ProcessFault>) -> Result<()> {
+async fn run_with_faults(
+    mut rng: Rng,
+    bad: Option<Bad>,
+    draw: fn(&mut Rng, usize) -> Vec<ProcessFault>,
+) -> Result<()> {
     let recipe = random_release(&mut rng, bad);
     let policy = random_policy(&mut rng);
     let faults = draw(&mut rng, 3);

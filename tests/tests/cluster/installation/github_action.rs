@@ -30,9 +30,9 @@ impl Job {
     }
 
     /// Runs the step, and expects this exit code and these words in its summary.
-    async fn expect_exit(&self, code: i32, words: &[&str]) -> Result<()> {
+    async fn expect_exit(&self, code: i32, expected: &[&str]) -> Result<()> {
         let action = fs::read_to_string(Path::new(ROOT).join("action.yml"))?;
-        let script = action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("a step")?;
+        let script = action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("missing step")?;
         let dir = tempfile::tempdir()?;
         let summary = dir.path().join("summary");
         let outputs = dir.path().join("outputs");
@@ -47,10 +47,10 @@ impl Job {
             step.env(variable.trim(), self.inputs.get(input).map_or("", String::as_str));
         }
         let output = tokio::time::timeout(Duration::from_secs(120), step.output()).await??;
-        ensure!(output.status.code() == Some(code), "not {code}: {output:?}");
+        ensure!(output.status.code() == Some(code), "expected exit code {code}: {output:?}");
         assert_eq!(fs::read_to_string(outputs)?, format!("exit-code={code}\n"));
         let summary = fs::read_to_string(summary)?;
-        ensure!(words.iter().all(|words| summary.contains(words)), "{words:?} are not all in {summary}");
+        ensure!(expected.iter().all(|expected| summary.contains(expected)), "{expected:?} are not all in {summary}");
         Ok(())
     }
 }
@@ -67,7 +67,7 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     let files = Files::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
-    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
+    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
 
     // A wrapper is downloaded: the program of a debug build would take seconds to pack.
     let program = fixture.dir().join("deployinator");
@@ -90,7 +90,7 @@ async fn action_verifies_download_pushes_and_reports() -> Result<()> {
     job.with("cli-url", &format!("{}/missing", files.url())).expect_exit(69, &["check cli-url"]).await?;
     job.with("release", "").expect_exit(64, &["release is required"]).await?;
     job.with("timeout", "$(echo 1m) --help").expect_exit(64, &["$(echo 1m) --help"]).await?;
-    assert_eq!(fixture.history_at(0).await?.len(), 1, "nothing was pushed");
+    assert_eq!(fixture.history_at(0).await?.len(), 1, "nothing should be pushed");
 
     let by_token = Job {
         environment: issuer.github_environment(&[("repository_id", "7")]),
@@ -140,7 +140,10 @@ async fn github_outage_fails_only_jobs_that_need_a_token() -> Result<()> {
 
     let files = Files::start().await?;
     let program = fixture.dir().join("deployinator");
-    fs::write(&program, format!("#!/bin/sh\nexec '{}' \"$@\"\n", fixture.fleet.cli().get_program().display()))?;
+    fs::write(
+        &program,
+        format!("#!/bin/sh\nexec '{}' \"$@\"\n", fixture.fleet.cli().get_program().display()),
+    )?;
     Job { environment: variables(), ..Job::default() }
         .with_download(&files, &program)?
         .with("agents", &fixture.fleet.agents[0].address.to_string())
@@ -161,11 +164,12 @@ async fn action_passes_services_and_downtime() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "[service.worker]\nport = 8180\n")?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
-    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    tests::wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+        .await?;
     let files = Files::start().await?;
     let cli = fixture.fleet.cli();
     let tls = cli.get_envs().find(|(name, _)| *name == "DEPLOYINATOR_TLS");
-    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("a person's certificate")?;
+    let tls = tls.and_then(|(_, folder)| folder?.to_str()).context("missing person's certificate")?;
     let program = fixture.dir().join("deployinator");
     let policy = fixture.dir().join("policy.toml");
     fs::write(&program, format!("#!/bin/sh\necho \"$*\"\nexec '{}' \"$@\"\n", cli.get_program().display()))?;
@@ -205,7 +209,7 @@ async fn action_uses_cli_on_path_with_release_options() -> Result<()> {
     fs::write(&program, "#!/bin/sh\necho \"$DEPLOYINATOR_AGENTS $*\"\n[ $1 = whoami ]\n")?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     fs::write(&key, "")?;
-    let key = key.to_str().context("a path")?;
+    let key = key.to_str().context("missing path")?;
 
     let job_with_cli = job(format!("{}:{}", dir.path().display(), env::var("PATH")?));
     let pushed =
@@ -222,5 +226,7 @@ async fn action_uses_cli_on_path_with_release_options() -> Result<()> {
     let others = env::split_paths(&env::var("PATH")?)
         .filter(|folder| !folder.join("deployinator").exists())
         .collect::<Vec<_>>();
-    job(env::join_paths(others)?.to_string_lossy().into_owned()).expect_exit(64, &["is not on the PATH"]).await
+    job(env::join_paths(others)?.to_string_lossy().into_owned())
+        .expect_exit(64, &["is not on the PATH"])
+        .await
 }

@@ -4,7 +4,7 @@ use std::{fs, process::Stdio};
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_ok, wait_for_output};
 use tokio::process::Command;
 
 /// Runs `deployinatord check --connect` on the first host.
@@ -62,7 +62,7 @@ async fn push_reports_overrides_and_sets_root_variable() -> Result<()> {
         expect_exit(&fixture, &[], 0, &format!("push {release} {flag}"), expected).await?;
     }
     let current = fixture.fleet.agents[0].state.join("current/web").canonicalize()?;
-    let root = fs::read_to_string(current.join("tmp/root")).context("the service's file")?;
+    let root = fs::read_to_string(current.join("tmp/root")).context("missing service's file")?;
     assert_eq!(fs::canonicalize(root.trim_end())?, current);
     Ok(())
 }

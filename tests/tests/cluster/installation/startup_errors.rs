@@ -4,7 +4,7 @@ use std::{fs, net::TcpListener, path::Path};
 
 use anyhow::{Context, Result};
 use demo::{releases::Recipe, trust};
-use tests::{AgentCommand, TestFleet, client, policy, service_pid, web, poll_until};
+use tests::{AgentCommand, TestFleet, client, policy, poll_until, service_pid, web};
 
 /// A configured fleet that was never started, and the command for its first agent.
 fn unstarted(hosts: usize) -> Result<(TestFleet, AgentCommand)> {
@@ -14,8 +14,8 @@ fn unstarted(hosts: usize) -> Result<(TestFleet, AgentCommand)> {
 }
 
 #[track_caller]
-fn assert_contains_all(output: &str, words: &[&str]) {
-    for word in words {
+fn assert_contains_all(output: &str, expected: &[&str]) {
+    for word in expected {
         assert!(output.contains(word), "{word:?} is not in {output:?}");
     }
 }
@@ -88,10 +88,13 @@ async fn build_without_aws_refuses_aws_settings() -> Result<()> {
 async fn plaintext_beyond_loopback_requires_insecure() -> Result<()> {
     let (_fixture, daemon) = unstarted(1)?;
     let text = fs::read_to_string(&daemon.config)?;
-    let address =
-        text.split("listen = \"").nth(1).and_then(|rest| rest.split(':').next()).context("the listen address")?;
-    let (before, after) = text.split_once("[transport]").context("the transport table")?;
-    let after = after.split_once("[people").context("the people table")?.1;
+    let address = text
+        .split("listen = \"")
+        .nth(1)
+        .and_then(|rest| rest.split(':').next())
+        .context("missing listen address")?;
+    let (before, after) = text.split_once("[transport]").context("missing transport table")?;
+    let after = after.split_once("[people").context("missing people table")?.1;
     let plaintext = format!("{before}[people{after}");
     fs::write(&daemon.config, plaintext.replace(address, "192.0.2.1"))?;
     let ended = daemon.run_to_exit().await?;
@@ -136,11 +139,11 @@ async fn unusable_state_directory_is_refused() -> Result<()> {
             vec!["identity.json", "damaged", "cannot be repaired automatically"],
         ),
     ];
-    for (text, words) in refused {
+    for (text, expected) in refused {
         fs::write(&identity, &text)?;
         let ended = daemon.run_to_exit().await?;
         assert_eq!(ended.code, 1, "{ended:#?}");
-        assert_contains_all(&ended.output, &words);
+        assert_contains_all(&ended.output, &expected);
         assert_eq!(fs::read_to_string(&identity)?, text, "the file must be unchanged");
     }
     fs::write(&identity, &original)?;
@@ -205,8 +208,8 @@ fn log_of(path: &Path) -> String {
 #[ignore = "slow"]
 async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
     let mut fixture = TestFleet::headless(2, "")?;
-    let stranger = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config);
-    stranger.replace("name = \"demo\"", "name = \"elsewhere\"")?;
+    let other_agent = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[1].config);
+    other_agent.replace("name = \"demo\"", "name = \"elsewhere\"")?;
     fixture.fleet.start_all()?;
     for number in 0..2 {
         let agent = &fixture.fleet.agents[number];
@@ -217,11 +220,15 @@ async fn cluster_name_mismatch_prevents_joining() -> Result<()> {
                 .lines()
                 .any(|line| line.contains("cluster") && line.contains("elsewhere") && line.contains("demo"))
         };
-        poll_until(&format!("the log of {} has both cluster names", agent.host), async || is_reported().then_some(()))
-            .await?;
+        poll_until(&format!("the log of {} has both cluster names", agent.host), async || {
+            is_reported().then_some(())
+        })
+        .await?;
         let mut client = client(agent.address).await?;
-        let refusal =
-            client.status(api::v1::StatusRequest { service: None }).await.expect_err("the agent has no cluster");
+        let refusal = client
+            .status(api::v1::StatusRequest { service: None })
+            .await
+            .expect_err("the agent has no cluster");
         assert_eq!(tests::exit_of(&refusal), Some(69), "{refusal:?}");
         assert!(refusal.message().contains(other), "the error should name the missing host: {refusal:?}");
     }
@@ -237,16 +244,17 @@ async fn duplicate_host_id_is_refused() -> Result<()> {
     let imposter = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[duplicate].config);
     // The new host calls itself h1, with its own state directory and address. Its inventory omits the real h1.
     let text = fs::read_to_string(&imposter.config)?;
-    let line = text.lines().find(|line| line.contains("host = \"h1\"")).context("h1 in the list")?;
+    let line = text.lines().find(|line| line.contains("host = \"h1\"")).context("missing h1 in the list")?;
     fs::write(&imposter.config, text.replace(&format!("{line}\n"), "").replace("\"h4\"", "\"h1\""))?;
     // It also has a certificate for that name.
     trust::host("h1", &fixture.dir().join("h4.tls"))?;
     fixture.fleet.start(duplicate)?;
     let log = fixture.fleet.agents[duplicate].log.clone();
-    let is_reported = || log_of(&log).lines().any(|line| line.contains("h1") && line.contains("rejected this host"));
+    let is_reported =
+        || log_of(&log).lines().any(|line| line.contains("h1") && line.contains("rejected this host"));
     poll_until("the duplicate logs its rejection", async || is_reported().then_some(())).await?;
     let status = fixture.fleet.status_of(0).await?;
-    let hosts = &web(&status).context("the service")?.hosts;
+    let hosts = &web(&status).context("missing service")?.hosts;
     assert_eq!(hosts.len(), 3, "{hosts:#?}");
     let first = fixture.fleet.agents[0].address.to_string();
     assert!(hosts.iter().any(|host| host.host == "h1" && host.address == first), "{hosts:#?}");

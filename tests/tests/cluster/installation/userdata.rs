@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use fakeaws::{Control, Fault, FaultKind, NewInstance, Options, Server, Settings};
 use rustix::process::{Pid, Signal};
-use tests::{Files, signal, userdata, poll_until};
+use tests::{Files, poll_until, signal, userdata};
 
 const CONFIG: &str = "[cluster]\nname = \"it's ${one}\"\n";
 /// Replaces a program that would change this machine, and records its arguments.
@@ -45,7 +45,7 @@ impl Host {
     fn program(&self, name: &str, text: &str) -> Result<()> {
         let path = self.path("bin").join(name);
         fs::write(&path, text)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).context("make a program")
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).context("create a program")
     }
 
     fn cloud(&self) -> Control {
@@ -67,9 +67,11 @@ impl Host {
         command.spawn().context("run userdata")
     }
 
-    async fn wait_for_output(&self, words: &str) -> Result<()> {
-        poll_until(&format!("userdata prints {words:?}"), async || self.output().contains(words).then_some(()))
-            .await
+    async fn wait_for_output(&self, expected: &str) -> Result<()> {
+        poll_until(&format!("userdata prints {expected:?}"), async || {
+            self.output().contains(expected).then_some(())
+        })
+        .await
     }
 
     fn output(&self) -> String {
@@ -158,7 +160,10 @@ async fn s3_errors_are_reported_and_retried() -> Result<()> {
     host.wait_for_output("answered 404 NoSuchBucket").await?;
     host.cloud().add_fault(&Fault::of("s3:GetObject", FaultKind::Denied)).await?;
     host.cloud().put_object("packages", "a/package.tar.gz", b"another".to_vec()).await?;
-    host.wait_for_output("answered 403 AccessDenied: let this host read it; in S3, its role needs s3:GetObject").await?;
+    host.wait_for_output(
+        "answered 403 AccessDenied: let this host read it; in S3, its role needs s3:GetObject",
+    )
+    .await?;
     host.cloud().clear_faults().await?;
     // Sign the request with the wrong secret key.
     host.program("curl", "#!/bin/sh\nPATH=${PATH#*:}\nsed s/not-a-secret/another/ | curl \"$@\"\n")?;
@@ -179,7 +184,10 @@ async fn s3_keys_are_escaped() -> Result<()> {
     let (file, sum) = package(host.dir.path(), "one")?;
     let key = "encoded=1/v=1+2/a,b;c@d:(e)!*$&~_-'/package.tar.gz";
     host.cloud().put_object("packages", key, fs::read(file)?).await?;
-    host.wait_for_success(host.start(&script(&format!("s3://packages/{}", key.replacen('=', "%3D", 1)), &sum)?)?).await?;
+    host.wait_for_success(
+        host.start(&script(&format!("s3://packages/{}", key.replacen('=', "%3D", 1)), &sum)?)?,
+    )
+    .await?;
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output};
+use tests::{TestFleet, expect_exit, run_ok, wait_for_output};
 
 /// Commits all files, and returns the abbreviated hash.
 fn commit(checkout: &str) -> Result<String> {

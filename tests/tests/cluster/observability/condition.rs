@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, service_pid, service_pids, signal};
+use tests::{TestFleet, expect_exit, run_ok, service_pid, service_pids, signal, wait_for_output};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crashes_report_degraded_then_down() -> Result<()> {
@@ -18,7 +18,7 @@ async fn crashes_report_degraded_then_down() -> Result<()> {
     for (agent, headline) in
         fixture.fleet.agents.iter().zip(["DEGRADED, 1 of 2 in service", "DOWN, 0 of 2 in service"])
     {
-        signal(Pid::from_raw(service_pid(agent)?.try_into()?).expect("a pid"), Signal::KILL)?;
+        signal(Pid::from_raw(service_pid(agent)?.try_into()?).expect("missing pid"), Signal::KILL)?;
         wait_for_output(&fixture, "status", headline).await?;
         expect_exit(&fixture, &[], 0, "status --check", (1, headline)).await?;
     }
@@ -35,12 +35,13 @@ async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
     fixture.fleet.formed().await?;
     let broken = fixture.dir().join("broken");
     let first = format!("[ ! -e '{}' ] || exit 3", broken.display());
-    let old = fixture.serve(&Recipe::good("release-1")).await?.release.expect("a release");
-    let new = fixture.serve(&Recipe { first, ..Recipe::good("release-2") }).await?.release.expect("a release");
+    let old = fixture.serve(&Recipe::good("release-1")).await?.release.expect("missing release");
+    let new =
+        fixture.serve(&Recipe { first, ..Recipe::good("release-2") }).await?.release.expect("missing release");
     fs::write(&broken, "")?;
     let results = [(0, "DEGRADED, 0 of 1 in service (1 instance still serves)"), (2, "DOWN, 0 of 1")];
     for (pid, result) in service_pids(&fixture.fleet.agents[0]).into_iter().zip(results) {
-        signal(Pid::from_raw(pid.try_into()?).expect("a pid"), Signal::KILL)?;
+        signal(Pid::from_raw(pid.try_into()?).expect("missing pid"), Signal::KILL)?;
         wait_for_output(&fixture, "status", result.1).await?;
         for command in [
             format!("push {} --wait", new.source),

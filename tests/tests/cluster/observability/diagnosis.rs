@@ -5,7 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, host, wait_for_output, signal, run_cli, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, host, poll_until, run_cli, run_ok, signal, wait_for_output};
 use tokio::{process::Command, time::timeout};
 
 async fn with_two_instances(hosts: usize) -> Result<TestFleet> {
@@ -28,7 +28,7 @@ async fn failed_push_shows_error_once_and_a_logs_hint() -> Result<()> {
     assert_eq!((code, output.matches("no database").count()), (1, 1), "{output}");
 
     let (_, hint) = output.split_once("full output: `deployinator ").context(output.clone())?;
-    let (command, _) = hint.split_once('`').context("the command's end")?;
+    let (command, _) = hint.split_once('`').context("missing command's end")?;
     let logs = run_ok(&fixture, &[0], command).await?;
     assert!(logs.contains("no database") && logs.contains("server.js:1000)"), "{logs}");
     Ok(())
@@ -53,8 +53,8 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
     // The orphans are children of the keepers too.
     let status = fixture.fleet.status().await?;
     let pid =
-        host(&status, "h2").and_then(|it| it.health.as_ref()?.instances[1].pid).context("an instance")?;
-    signal(Pid::from_raw(pid.cast_signed()).context("a pid")?, Signal::KILL)?;
+        host(&status, "h2").and_then(|it| it.health.as_ref()?.instances[1].pid).context("missing instance")?;
+    signal(Pid::from_raw(pid.cast_signed()).context("missing pid")?, Signal::KILL)?;
     wait_for_output(&fixture, "status", "restarted once").await?;
     Ok(())
 }

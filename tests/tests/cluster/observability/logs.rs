@@ -12,7 +12,7 @@ use api::v1;
 use demo::releases::{Bad, Recipe};
 use rustix::process::Signal;
 use serde_json::Value;
-use tests::{Output, WAIT_TIMEOUT, TestFleet, client, policy, poll_until};
+use tests::{Output, TestFleet, WAIT_TIMEOUT, client, policy, poll_until};
 use tokio::time::timeout;
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ struct CliResult {
 async fn run(fixture: &TestFleet, arguments: &[&str]) -> Result<CliResult> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(["logs", "--service", "web"]).args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let ended = timeout(WAIT_TIMEOUT, command.output()).await.context("waited until `logs` ended")?;
+    let ended = timeout(WAIT_TIMEOUT, command.output()).await.context("waited until `logs` exited")?;
     let ProcessOutput { status, stdout, stderr } = ended?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     Ok(CliResult { code: status.code(), out: text(stdout), err: text(stderr) })
@@ -57,7 +57,7 @@ fn ticks(seen: &[Value]) -> Result<BTreeMap<(String, u64), Vec<u64>>> {
         let Some(tick) = tick(item) else { continue };
         let host = item["host"].as_str();
         let attempt = item["attempt"].as_u64();
-        let key = (host.context("a host")?.to_owned(), attempt.context("an attempt")?);
+        let key = (host.context("missing host")?.to_owned(), attempt.context("missing attempt")?);
         let before = ticks.entry(key.clone()).or_default();
         ensure!(before.last().is_none_or(|last| last + 1 == tick), "{key:?}: {tick} after {before:?}");
         before.push(tick);
@@ -68,19 +68,19 @@ fn ticks(seen: &[Value]) -> Result<BTreeMap<(String, u64), Vec<u64>>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
     let (fixture, first) = TestFleet::serving(3).await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let result = run(&fixture, &["--output", "json"]).await?;
     assert_eq!((result.code, result.err.as_str()), (Some(0), ""), "{result:#?}");
     let items: Vec<Value> = result.out.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     assert!(items.iter().all(is_line), "{items:#?}");
     assert!(items.iter().all(|item| item["at_ms"].is_u64()), "{items:#?}");
     let migrated: Vec<&Value> = items.iter().filter(|item| item["stream"] == "migrate").collect();
-    assert_eq!(migrated.len(), 1, "once in the fleet: {items:#?}");
-    assert!(migrated[0]["text"].as_str().context("a text")?.starts_with("migrated "), "{migrated:#?}");
+    assert_eq!(migrated.len(), 1, "expected once per fleet: {items:#?}");
+    assert!(migrated[0]["text"].as_str().context("expected a string")?.starts_with("migrated "), "{migrated:#?}");
     for host in ["h1", "h2", "h3"] {
         let served = items.iter().find(|item| of_host(item, host) && item["stream"] == "serve");
-        let served = served.with_context(|| format!("a line of {host} in {items:#?}"))?;
-        assert!(served["text"].as_str().context("a text")?.contains("listens on"), "{served:#?}");
+        let served = served.with_context(|| format!("missing line of {host} in {items:#?}"))?;
+        assert!(served["text"].as_str().context("expected a string")?.contains("listens on"), "{served:#?}");
         assert_eq!(served["release"], release.as_str());
         assert_eq!((&served["restored"], &served["service"]), (&false.into(), &"web".into()));
     }
@@ -89,17 +89,24 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
     let result = run(&fixture, &[]).await?;
     for host in ["h1", "h2", "h3"] {
         let label = format!("web {host} {short} #");
-        assert!(result.out.lines().any(|line| line.starts_with(&label)), "{label:?} in {result:#?}");
+        assert!(result.out.lines().any(|line| line.starts_with(&label)), "expected {label:?} in {result:#?}");
     }
     let only = |out: &str| out.lines().map(|line| line[4..6].to_owned()).collect::<BTreeSet<_>>();
     let result = run(&fixture, &["--host", "h2", "--host", "h3", "--tail", "1"]).await?;
-    assert_eq!((only(&result.out), result.out.lines().count()), (["h2".into(), "h3".into()].into(), 2), "{result:#?}");
+    assert_eq!(
+        (only(&result.out), result.out.lines().count()),
+        (["h2".into(), "h3".into()].into(), 2),
+        "{result:#?}"
+    );
     let result = run(&fixture, &["--migration"]).await?;
     assert!(result.out.lines().count() == 1 && result.out.contains(" migrate "), "{result:#?}");
     let result = run(&fixture, &["--release", short]).await?;
     assert!(result.out.contains("h1") && result.out.contains("h3"), "{result:#?}");
     let result = run(&fixture, &["--release", "dir-none"]).await?;
-    assert!(result.code == Some(0) && result.out.is_empty() && result.err.contains("no log lines"), "{result:#?}");
+    assert!(
+        result.code == Some(0) && result.out.is_empty() && result.err.contains("no log lines"),
+        "{result:#?}"
+    );
     let result = run(&fixture, &["--host", "h9"]).await?;
     assert!(result.code == Some(5) && result.err.contains("h9"), "{result:#?}");
     Ok(())
@@ -109,11 +116,11 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
 #[ignore = "slow"]
 async fn follow_shows_new_and_restored_releases() -> Result<()> {
     let (fixture, first) = TestFleet::serving(3).await?;
-    let old = first.release.context("a release")?.id;
+    let old = first.release.context("missing release")?.id;
     let mut logs = Output::start(&fixture, &["logs", "-f", "--service", "web"])?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    let new = push.release.clone().context("a release")?.id;
+    let new = push.release.clone().context("missing release")?.id;
     for host in ["h1", "h2", "h3"] {
         let serves = |item: &Value| {
             of_host(item, host) && item["release"] == new.as_str() && item["stream"] == "serve"
@@ -129,7 +136,7 @@ async fn follow_shows_new_and_restored_releases() -> Result<()> {
 
     let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
     let push = fixture.push(&bad, policy()).await?;
-    let bad = push.release.clone().context("a release")?.id;
+    let bad = push.release.clone().context("missing release")?.id;
     let failed = logs.until("the bad release logged its error", |item| {
         item["text"].as_str().is_some_and(|text| text.contains("was built to exit"))
     });
@@ -137,10 +144,10 @@ async fn follow_shows_new_and_restored_releases() -> Result<()> {
     assert_eq!((&failed["release"], &failed["restored"]), (&bad.as_str().into(), &false.into()));
     let restored = logs.until("a release was restored", |item| item["restored"] == true).await?;
     assert_eq!((&restored["release"], &restored["host"]), (&new.as_str().into(), &failed["host"]));
-    assert_eq!(restored["fence"], failed["fence"], "under the grant that had started the bad one");
+    assert_eq!(restored["fence"], failed["fence"], "expected the grant that started the bad release");
     assert!(failed["attempt"].as_u64() < restored["attempt"].as_u64());
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 1);
-    let host = restored["host"].as_str().context("a host")?;
+    let host = restored["host"].as_str().context("missing host")?;
     let result = run(&fixture, &["--host", host]).await?;
     assert!(result.out.lines().any(|line| line.contains(" restored │ ")), "{result:#?}");
     Ok(())
@@ -161,13 +168,14 @@ async fn follow_fails_over_without_duplicate_lines() -> Result<()> {
     let away = logs.until("h1 is reported as away", away).await?;
     assert!(away["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{away:#?}");
     for host in ["h2", "h3"] {
-        logs.until(&format!("{host} ticked again"), |item| of_host(item, host) && tick(item).is_some()).await?;
+        logs.until(&format!("{host} ticked again"), |item| of_host(item, host) && tick(item).is_some())
+            .await?;
     }
     fixture.fleet.start(0)?;
     let back = |item: &Value| item["item"] == "host" && of_host(item, "h1") && item["reached"] == true;
     logs.until("h1 is reported as back", back).await?;
     logs.until("h1 ticked again", |item| of_host(item, "h1") && tick(item).is_some()).await?;
-    assert_eq!(ticks(&logs.seen)?.len(), 3, "each host has one attempt");
+    assert_eq!(ticks(&logs.seen)?.len(), 3, "each host should have one attempt");
     assert!(logs.seen.iter().all(|item| item["item"] != "gap"), "{:#?}", logs.seen);
     Ok(())
 }
@@ -193,7 +201,7 @@ async fn frozen_host_is_reported_and_others_continue() -> Result<()> {
     let result = result?;
     assert_eq!(result.code, Some(69), "partial output should fail: {result:#?}");
     assert!(result.err.contains("h3: unreachable, "), "{result:#?}");
-    assert_eq!(result.out.lines().count(), 4, "two lines of each of the others: {result:#?}");
+    assert_eq!(result.out.lines().count(), 4, "expected two lines from each other host: {result:#?}");
     let back = |item: &Value| item["item"] == "host" && of_host(item, "h3") && item["reached"] == true;
     logs.until("h3 is reported as back", back).await?;
     logs.until("h3 ticked again", |item| of_host(item, "h3") && tick(item).is_some()).await?;
@@ -210,13 +218,15 @@ async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
     let joiner = fixture.fleet.add()?;
     fixture.fleet.start(joiner)?;
     let name = fixture.fleet.agents[joiner].host.clone();
-    logs.until("the joiner's lines came", |item| is_line(item) && of_host(item, &name)).await?;
+    logs.until("the new host's lines arrived", |item| is_line(item) && of_host(item, &name)).await?;
     // Only one of two hosts votes. The other learns the host list from it.
     let address = fixture.fleet.agents[joiner].address.to_string();
     let shown = poll_until("the joiner shows all hosts", async || {
         let result = run(&fixture, &["--agent", &address]).await.ok()?;
-        (result.code == Some(0) && result.out.contains("web h1 ") && result.out.contains(&format!("web {name} ")))
-            .then_some(())
+        (result.code == Some(0)
+            && result.out.contains("web h1 ")
+            && result.out.contains(&format!("web {name} ")))
+        .then_some(())
     });
     shown.await
 }
@@ -224,7 +234,7 @@ async fn joining_host_is_followed_and_serves_all_logs() -> Result<()> {
 /// Resident memory of a process, in bytes.
 fn resident(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("a VmRSS line")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("missing VmRSS line")?;
     Ok(line.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
 }
 
@@ -284,7 +294,7 @@ async fn stalled_reader_is_bounded_and_blocks_no_other() -> Result<()> {
     let agent = &fixture.fleet.agents[0];
     let mut slow = client(agent.address).await?.logs(request).await?.into_inner();
     ensure!(slow.message().await?.is_some(), "a first message");
-    let pid = agent.pid().context("the agent's pid")?;
+    let pid = agent.pid().context("missing agent's pid")?;
     let wrote = async |bytes: u64| {
         let before = written(&fixture, 1)?;
         let what = format!("h2 wrote {bytes} bytes more");
@@ -301,11 +311,11 @@ async fn stalled_reader_is_bounded_and_blocks_no_other() -> Result<()> {
         // More than the log limit.
         wrote(4 << 20).await?;
         let next =
-            other.until("another reader sees what is new", |item| tick(item).is_some_and(|tick| last < tick));
-        last = tick(&next.await?).context("a tick")?;
+            other.until("another reader sees new lines", |item| tick(item).is_some_and(|tick| last < tick));
+        last = tick(&next.await?).context("missing tick")?;
     }
     let grown = resident(pid)?.saturating_sub(before);
-    assert!(grown < 8 << 20, "{grown} bytes more, while three hosts wrote 12 MiB each");
+    assert!(grown < 8 << 20, "memory grew by {grown} bytes while three hosts wrote 12 MiB each");
 
     // When the slow reader resumes, it receives a gap marker.
     // On a busy machine, smaller gaps may come before the one that its pause caused.

@@ -4,7 +4,7 @@ use std::{fs, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, enable_metrics, http, scrape, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, enable_metrics, http, poll_until, run_ok, scrape};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},

@@ -13,7 +13,8 @@ use demo::{
 use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{
-    AgentCommand, WAIT_TIMEOUT, TestFleet, Web, run_ok, wait_for_new_cluster, policy, wait_for_output, service_pid, show, signal, poll_until,
+    AgentCommand, TestFleet, WAIT_TIMEOUT, Web, policy, poll_until, run_ok, service_pid, show, signal,
+    wait_for_new_cluster, wait_for_output,
 };
 
 use self::receiver::Receiver;
@@ -63,7 +64,7 @@ async fn replace_leader(fixture: &mut TestFleet) -> Result<()> {
 fn break_service(fixture: &TestFleet) -> Result<()> {
     fs::write(fixture.dir().join("broken"), "")?;
     for agent in &fixture.fleet.agents {
-        signal(Pid::from_raw(service_pid(agent)?.try_into()?).expect("a pid"), Signal::KILL)?;
+        signal(Pid::from_raw(service_pid(agent)?.try_into()?).expect("missing pid"), Signal::KILL)?;
     }
     Ok(())
 }
@@ -124,7 +125,7 @@ async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "stress test"]
-async fn faulty_receivers_delay_nothing_else() -> Result<()> {
+async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
     let hanging = Receiver::up(|_, _| None)?;
     let busy = Receiver::up(|number, _| Some(if number == 1 { 429 } else { 200 }))?;
     let strict = Receiver::up(|_, body| Some(if body.contains("channel") { 400 } else { 200 }))?;
@@ -150,8 +151,8 @@ async fn faulty_receivers_delay_nothing_else() -> Result<()> {
 
     busy.gets("of web: completed").await?;
     let requests = busy.all();
-    assert_eq!((requests.len(), busy.distinct().len()), (3, 2), "a joint push is one message");
-    assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After is honoured");
+    assert_eq!((requests.len(), busy.distinct().len()), (3, 2), "a joint push should send one message");
+    assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After should be honoured");
     assert!(requests[0].text.contains("&lt;!channel&gt;") && !requests[0].text.contains('<'));
 
     strict.gets("of web: completed").await?;
@@ -186,9 +187,11 @@ async fn target_exists_while_any_host_configures_it() -> Result<()> {
     (0..3)
         .filter(|number| *number != leader)
         .try_for_each(|number| reload(&fixture, number, &table, absent))?;
-    poll_until("the target is forgotten", async || backup(&fixture).await.ok().filter(|it| !it.contains("outbox")))
-        .await
-        .map(drop)
+    poll_until("the target is forgotten", async || {
+        backup(&fixture).await.ok().filter(|it| !it.contains("outbox"))
+    })
+    .await
+    .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -206,8 +209,12 @@ async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
     fixture.fleet.formed().await?;
     let empty = show(&fixture, 0).await?.cluster;
     let file = fixture.dir().join("fleet.backup");
-    run_ok(&fixture, &[0], &format!("cluster recover --from {} --lost h1 --reason fire --yes", file.display()))
-        .await?;
+    run_ok(
+        &fixture,
+        &[0],
+        &format!("cluster recover --from {} --lost h1 --reason fire --yes", file.display()),
+    )
+    .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
     assert_eq!(late.gets("completed").await?.text, original.text);
     fixture.fleet.formed().await?;
@@ -226,7 +233,7 @@ async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
     fixture.fleet.formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let why = "sends no notifications below fleet level 3";
-    poll_until("the log says why", async || fs::read_to_string(&fixture.fleet.agents[1].log).ok()?.find(why))
+    poll_until("the log reports the cause", async || fs::read_to_string(&fixture.fleet.agents[1].log).ok()?.find(why))
         .await?;
     fixture.fleet.stop(0).await?;
     fixture.wait_at(1, "the status says why", |it| it.notices.iter().any(|it| it.text.contains(why))).await?;
@@ -239,7 +246,7 @@ async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
 async fn notify_test_and_check_redact_their_errors() -> Result<()> {
     let receiver = Receiver::up(|number, _| Some(if number == 2 { 307 } else { 200 }))?;
     let fixture = TestFleet::headless(1, &receiver.webhook("team"))?;
-    let run = async |arguments: &str, code, words: &str| {
+    let run = async |arguments: &str, code, expected: &str| {
         let mut command = tokio::process::Command::new(fixture.agent_program());
         let output = command
             .args(arguments.split(' '))
@@ -248,7 +255,7 @@ async fn notify_test_and_check_redact_their_errors() -> Result<()> {
             .output()
             .await?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert!(output.status.code() == Some(code) && text.contains(words), "{arguments}: {text}");
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{arguments}: {text}");
         receiver.assert_not_revealed(&text);
         anyhow::Ok(())
     };
@@ -264,7 +271,7 @@ async fn notify_test_and_check_redact_their_errors() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn messages_name_gates_approvals_and_alarms() -> Result<()> {
+async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
     let receiver = Receiver::up(ACCEPT)?;
     let alarm = Web::start().await?;
     let url = alarm.url();

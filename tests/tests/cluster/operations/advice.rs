@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, Outcome};
 use demo::releases::Recipe;
-use tests::{WAIT_TIMEOUT, TestFleet, hold, policy, web, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, hold, policy, poll_until, web};
 use tokio::time::timeout;
 
 #[derive(Debug)]
@@ -19,29 +19,34 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(arguments.split(' ')).env("USER", "ann").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
-    let output = output.with_context(|| format!("waited until `{arguments}` ended"))??;
-    let code = output.status.code().with_context(|| format!("`{arguments}` ended by {}", output.status))?;
+    let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
+    let code = output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     let text = [output.stdout, output.stderr].concat();
     Ok(CliResult { code, text: String::from_utf8_lossy(&text).into_owned() })
 }
 
 /// Extracts the suggested command that contains `words`, fills in placeholders, and adds `--yes` if needed.
-fn suggested_command(text: &str, words: &str) -> Result<String> {
+fn suggested_command(text: &str, needle: &str) -> Result<String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut commands =
         text.split('`').skip(1).step_by(2).filter_map(|suggestion| suggestion.strip_prefix("deployinator "));
-    let suggestion =
-        commands.find(|suggestion| suggestion.contains(words)).with_context(|| format!("no `{words}` in {text}"))?;
+    let suggestion = commands
+        .find(|suggestion| suggestion.contains(needle))
+        .with_context(|| format!("no `{needle}` in {text}"))?;
     let suggestion = suggestion.replace("WHY", "tested").replace("succeeded|failed|retry", "succeeded");
     let needs_confirmation = ["locks break", "hosts remove", "migration resolve", "quarantine"];
-    Ok(if needs_confirmation.iter().any(|verb| suggestion.starts_with(verb)) { format!("{suggestion} --yes") } else { suggestion })
+    Ok(if needs_confirmation.iter().any(|verb| suggestion.starts_with(verb)) {
+        format!("{suggestion} --yes")
+    } else {
+        suggestion
+    })
 }
 
 /// Runs a suggested command and returns its output.
-async fn follow_advice(fixture: &TestFleet, text: &str, words: &str) -> Result<String> {
-    let command = suggested_command(text, words)?;
+async fn follow_advice(fixture: &TestFleet, text: &str, needle: &str) -> Result<String> {
+    let command = suggested_command(text, needle)?;
     let result = run(fixture, &command).await?;
-    ensure!(result.code == 0, "the suggested `{command}` ended with {result:#?}");
+    ensure!(result.code == 0, "the suggested `{command}` exited with {result:#?}");
     Ok(result.text)
 }
 
@@ -51,10 +56,11 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
     let source = fixture.release(&Recipe { migrate_ms: 60_000, ..Recipe::good("release-2") })?;
     let long = v1::Policy { migrate_deadline_ms: Some(120_000), ..policy() };
     let push = fixture.push(&source, long).await?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(())).await?;
+    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(()))
+        .await?;
     let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
     let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let holder = web(&status).and_then(|web| web.migration_lock.clone()).context("the lock")?.host;
+    let holder = web(&status).and_then(|web| web.migration_lock.clone()).context("missing lock")?.host;
     let number = fixture.number(&holder)?;
     let witness = fixture.other_than(&[number])?;
     fixture.fleet.kill(number)?;
@@ -71,9 +77,10 @@ async fn advice_breaks_a_dead_hosts_migration_lock() -> Result<()> {
         let mut holds = web(status)?.holds.iter().map(|hold| hold.ends_when.clone());
         holds.find(|ends| ends.contains("hosts remove"))
     };
-    let status =
-        fixture.wait_at(witness, "a hold suggests removing the host", |status| removal_advice(status).is_some()).await?;
-    follow_advice(&fixture, &removal_advice(&status).context("the hold")?, "hosts remove").await?;
+    let status = fixture
+        .wait_at(witness, "a hold suggests removing the host", |status| removal_advice(status).is_some())
+        .await?;
+    follow_advice(&fixture, &removal_advice(&status).context("missing hold")?, "hosts remove").await?;
     let ended = fixture.watch_without(&push, &[number]).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     Ok(())
@@ -123,9 +130,9 @@ async fn advice_fixes_a_slow_start_failure() -> Result<()> {
 #[ignore = "slow"]
 async fn repeated_rollback_goes_further_back() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(1).await?;
-    let mut ids = vec![first.release.context("a release")?.id];
+    let mut ids = vec![first.release.context("missing release")?.id];
     for name in ["release-2", "release-3"] {
-        ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("a release")?.id);
+        ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("missing release")?.id);
     }
     for at in [1, 0] {
         let result = run(&fixture, "rollback --wait").await?;
@@ -141,8 +148,12 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
     assert_eq!(result.code, 0, "{result:#?}");
     fixture.all_on(&ids[2]).await?;
 
-    let result = run(&fixture, &format!("push {} web", fixture.dir().join("pushed/release-3").display())).await?;
-    assert!(result.code == 0 && result.text.contains("runs") && result.text.contains("already"), "{result:#?}");
+    let result =
+        run(&fixture, &format!("push {} web", fixture.dir().join("pushed/release-3").display())).await?;
+    assert!(
+        result.code == 0 && result.text.contains("runs") && result.text.contains("already"),
+        "{result:#?}"
+    );
     assert!(!result.text.contains("follow it"), "{result:#?}");
     Ok(())
 }
@@ -151,7 +162,7 @@ async fn repeated_rollback_goes_further_back() -> Result<()> {
 #[ignore = "slow"]
 async fn rollback_to_named_release_works_mid_rollout() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
-    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("a release")?.id;
+    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
     fixture.serve(&Recipe::good("release-3")).await?;
     let slow = fixture.release(&Recipe { start_ms: 2000, ..Recipe::good("release-4") })?;
     let push = fixture.push(&slow, policy()).await?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::v1::{self, HostPhase, Outcome};
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{WAIT_TIMEOUT, TestFleet, hold, host, keeper_of, phase_of, policy, signal, web, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, hold, host, keeper_of, phase_of, policy, poll_until, signal, web};
 use tokio::time::timeout;
 
 #[derive(Debug)]
@@ -20,16 +20,16 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(arguments.split(' ')).env("USER", "ann").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
-    let output = output.with_context(|| format!("waited until `{arguments}` ended"))??;
+    let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let code = output.status.code().with_context(|| format!("`{arguments}` ended by {}", output.status))?;
+    let code = output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     Ok(CliResult { code, out: text(output.stdout), err: text(output.stderr) })
 }
 
 /// Like [`run`], but requires success and returns standard output.
 async fn run_ok(fixture: &TestFleet, arguments: &str) -> Result<String> {
     let result = run(fixture, arguments).await?;
-    anyhow::ensure!(result.code == 0, "`{arguments}` ended with {result:#?}");
+    anyhow::ensure!(result.code == 0, "`{arguments}` exited with {result:#?}");
     Ok(result.out)
 }
 
@@ -43,21 +43,22 @@ async fn rollout_is_paused_resumed_and_aborted() -> Result<()> {
     let changing = watch.until_phase(HostPhase::Probing).await?;
     let output = run_ok(&fixture, "pause --service web --reason dinner").await?;
     assert!(output.contains(&format!("paused r{}", push.rollout)) && output.contains(&changing), "{output}");
-    watch.until("the host in mid-step settled", |event| event.kind == "host_settled").await?;
+    watch.until("the updating host settled", |event| event.kind == "host_settled").await?;
     let held = |status: &v1::StatusResponse| hold(status, "paused").is_some();
     let status = fixture.fleet.wait_for("the pause holds", WAIT_TIMEOUT, held).await?;
-    let ends = hold(&status, "paused").context("the hold")?.ends_when.clone();
+    let ends = hold(&status, "paused").context("missing hold")?.ends_when.clone();
     // Run the command that the hold suggests.
     let resume =
-        ends.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("a command")?;
+        ends.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("missing command")?;
     assert!(run_ok(&fixture, resume).await?.contains("resumed"));
     watch.until_phase(HostPhase::Probing).await?;
     let output = run_ok(&fixture, "abort --service web").await?;
-    let back = output.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("a command")?;
+    let back =
+        output.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("missing command")?;
     let result = run(&fixture, back).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     assert!(result.out.contains("aborted"), "{result:#?}");
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -65,12 +66,12 @@ async fn rollout_is_paused_resumed_and_aborted() -> Result<()> {
 #[ignore = "slow"]
 async fn host_commands_and_restart_take_effect() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let output = run_ok(&fixture, "hosts drain h2 --service web --wait --timeout 60s --reason disk").await?;
     assert!(output.contains("h2 is drained") && output.contains("hosts admit h2 --service web"), "{output}");
     let status = fixture.fleet.status().await?;
     assert_eq!(phase_of(&status, "h2"), HostPhase::Parked);
-    let silent = web(&status).context("the service")?.hosts.iter().find(|host| host.silent_ms.is_some());
+    let silent = web(&status).context("missing service")?.hosts.iter().find(|host| host.silent_ms.is_some());
     assert!(silent.is_none(), "unexpected unreachable host: {silent:#?}");
     let output = run_ok(&fixture, "hosts list").await?;
     assert!(
@@ -88,14 +89,15 @@ async fn host_commands_and_restart_take_effect() -> Result<()> {
     assert_eq!(result.code, 64, "confirmation is required: {result:#?}");
     run_ok(&fixture, "hosts exclude h3 --reason fan --yes").await?;
     let second = fixture.release(&Recipe::good("release-2"))?;
-    let pushed = run_ok(&fixture, &format!("push {second} --service web --until canary --timeout 60s")).await?;
+    let pushed =
+        run_ok(&fixture, &format!("push {second} --service web --until canary --timeout 60s")).await?;
     assert!(pushed.contains("the canary wave has soaked"), "{pushed}");
     run_ok(&fixture, "watch --service web --timeout 60s").await?;
     let status = fixture.fleet.status().await?;
     let on = |name: &str| Some(host(&status, name)?.current.as_ref()?.id.clone());
     assert_eq!(on("h3"), Some(release), "the excluded host should keep its release");
     run_ok(&fixture, "hosts include h3").await?;
-    let new = on("h1").context("a release")?;
+    let new = on("h1").context("missing release")?;
     fixture.all_on(&new).await?;
 
     let before = fixture.pids().await?;
@@ -142,7 +144,7 @@ async fn quarantine_and_policy_commands_take_effect() -> Result<()> {
     let result = run(&fixture, &format!("push {source} --service web --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     let output = run_ok(&fixture, "quarantine list").await?;
-    let release = output.split_whitespace().find(|word| word.starts_with("dir-")).context("a release")?;
+    let release = output.split_whitespace().find(|word| word.starts_with("dir-")).context("missing release")?;
     run_ok(&fixture, &format!("quarantine lift {release} --service web --reason disk --yes")).await?;
     assert!(run_ok(&fixture, "quarantine list").await?.contains("no release is quarantined"));
 
@@ -163,7 +165,10 @@ async fn minority_marks_its_output_as_stale() -> Result<()> {
     for verb in ["history --service web", "hosts list", "locks list", "cluster show"] {
         let result = run(&fixture, verb).await?;
         assert_eq!(result.code, 69, "{verb}: {result:#?}");
-        assert!(result.out.contains("STALE") && result.out.contains("missing: h1, h2"), "{verb}: {result:#?}");
+        assert!(
+            result.out.contains("STALE") && result.out.contains("missing: h1, h2"),
+            "{verb}: {result:#?}"
+        );
     }
     Ok(())
 }
@@ -175,7 +180,9 @@ async fn frozen_voters_do_not_block_read_commands() -> Result<()> {
     for number in [0, 1] {
         signal(fixture.fleet.pid(number)?, Signal::STOP)?;
     }
-    let old = |result: &CliResult| result.code == 69 && result.out.contains("STALE") && result.out.contains("missing: h1, h2");
+    let old = |result: &CliResult| {
+        result.code == 69 && result.out.contains("STALE") && result.out.contains("missing: h1, h2")
+    };
     for verb in ["status", "history --service web", "hosts list", "cluster show"] {
         // Until the last voter has noticed, it may still wait for the others.
         poll_until(verb, async || run(&fixture, verb).await.ok().filter(|result| old(result))).await?;
@@ -194,12 +201,15 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
     let pushed = fixture.push(&source, policy()).await?;
     let locked = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.migration_lock.is_some());
     let status = fixture.fleet.wait_for("a host has the migration lock", WAIT_TIMEOUT, locked).await?;
-    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("the migration lock")?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(())).await?;
+    let lock = web(&status).and_then(|web| web.migration_lock.clone()).context("missing migration lock")?;
+    poll_until("the migration runs", async || (fixture.migrations_of("release-2") == 1).then_some(()))
+        .await?;
     signal(keeper_of(&fixture.fleet.agents[fixture.number(&lock.host)?])?, Signal::KILL)?;
     fixture
         .fleet
-        .wait_for("the migration's result is unknown", WAIT_TIMEOUT, |status| hold(status, "migration_unknown").is_some())
+        .wait_for("the migration's result is unknown", WAIT_TIMEOUT, |status| {
+            hold(status, "migration_unknown").is_some()
+        })
         .await?;
 
     let watch = format!("watch r{} --service web", pushed.rollout);
@@ -209,7 +219,7 @@ async fn suggested_command_resolves_an_unknown_migration() -> Result<()> {
     let suggestion = shown
         .split('`')
         .find(|word| word.starts_with("deployinator migration resolve"))
-        .context("a command")?;
+        .context("missing command")?;
     let command = suggestion.trim_start_matches("deployinator ").replace("succeeded|failed|retry", "failed");
     let unconfirmed = run(&fixture, &command.replace("WHY", "half")).await?;
     assert!(unconfirmed.code == 64 && unconfirmed.err.contains("--yes"), "{unconfirmed:#?}");

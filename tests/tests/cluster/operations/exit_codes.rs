@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use api::v1::HostPhase;
 use demo::releases::{Bad, Recipe};
-use tests::{WAIT_TIMEOUT, TestFleet, by, client, policy, web};
+use tests::{TestFleet, WAIT_TIMEOUT, by, client, policy, web};
 use tokio::{process::Child, time::timeout};
 
 /// The policy of these tests, as a file.
@@ -30,9 +30,9 @@ fn start(fixture: &TestFleet, arguments: &[&str]) -> Result<Child> {
 
 async fn end(child: Child) -> Result<CliResult> {
     let output = timeout(WAIT_TIMEOUT * 2, child.wait_with_output()).await;
-    let Output { status, stdout, stderr } = output.context("waited until deployinator ended")??;
+    let Output { status, stdout, stderr } = output.context("waited until deployinator exited")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let code = status.code().with_context(|| format!("deployinator ended by {status}"))?;
+    let code = status.code().with_context(|| format!("deployinator exited with {status}"))?;
     Ok(CliResult { code, out: text(stdout), err: text(stderr) })
 }
 
@@ -80,15 +80,15 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     let unmigrated = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-3") })?;
     assert_eq!(push(&fixture, &unmigrated, &[]).await?.code, 1);
 
-    let worse = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
-    let result = push(&fixture, &worse, &["--policy", &pause]).await?;
+    let crashing = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
+    let result = push(&fixture, &crashing, &["--policy", &pause]).await?;
     assert_eq!(result.code, 3, "{result:#?}");
     assert!(format!("{}{}", result.out, result.err).contains("abort"), "expected advice: {result:#?}");
     let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false, basis: None };
     client(fixture.fleet.agents[0].address).await?.abort(abort).await?;
     let history = fixture.history_at(0).await?;
     let aborted =
-        history.iter().find(|rollout| rollout.kind() == api::v1::RolloutKind::Push).context("a push")?;
+        history.iter().find(|rollout| rollout.kind() == api::v1::RolloutKind::Push).context("missing push")?;
     let result = run(&fixture, &["watch", &format!("r{}", aborted.id), "--service", "web"]).await?;
     assert_eq!(result.code, 1, "aborted: {result:#?}");
     let result = run(&fixture, &["watch", "--service", "web"]).await?;
@@ -126,15 +126,15 @@ async fn failed_rollback_exits_2_and_keeps_the_slot() -> Result<()> {
     let result = result?;
     let status = status?;
     assert_eq!(result.code, 2, "{result:#?}");
-    let web = web(&status).context("the service")?;
-    let holders = &web.slots.as_ref().context("slots")?.holders;
+    let web = web(&status).context("missing service")?;
+    let holders = &web.slots.as_ref().context("missing slots")?.holders;
     assert_eq!(holders.len(), 1, "{web:#?}");
     let hold =
         web.holds.iter().find(|hold| hold.name == "host_stuck").with_context(|| format!("{web:#?}"))?;
     assert_eq!(hold.host.as_ref(), holders.first());
     assert!(hold.ends_when.contains("locks break"), "{hold:#?}");
     // Without the flag, the old release starts again and frees the slot.
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -160,20 +160,26 @@ async fn rejected_commands_have_specific_exit_codes() -> Result<()> {
         assert!(result.err.contains(words), "{arguments:?} is refused without {words:?}: {result:#?}");
     }
     let result = run(&fixture, &["status", "--output", "json"]).await?;
-    assert!(result.code == 0 && result.out.trim_start().starts_with('{') && result.out.contains("\"h3\""), "{result:#?}");
+    assert!(
+        result.code == 0 && result.out.trim_start().starts_with('{') && result.out.contains("\"h3\""),
+        "{result:#?}"
+    );
 
     fixture.fleet.kill(0)?;
     let result = run(&fixture, &["history", "--service", "web"]).await?;
-    assert!(result.code == 0 && result.out.contains("test"), "another agent is asked: {result:#?}");
+    assert!(result.code == 0 && result.out.contains("test"), "the CLI should try another agent: {result:#?}");
 
     fixture.fleet.kill(1)?;
     let result = push(&fixture, &good, &[]).await?;
     assert_eq!(result.code, 69, "{result:#?}");
-    assert!(result.err.contains("h1") && result.err.contains("h2"), "expected the missing hosts: {result:#?}");
+    assert!(
+        result.err.contains("h1") && result.err.contains("h2"),
+        "expected the missing hosts: {result:#?}"
+    );
     let result = run(&fixture, &["status"]).await?;
     assert_eq!(result.code, 69, "{result:#?}");
     for words in ["STALE", "missing: h1, h2", "web  running"] {
-        assert!(result.out.contains(words), "{words:?} in {result:#?}");
+        assert!(result.out.contains(words), "expected {words:?} in {result:#?}");
     }
     Ok(())
 }
@@ -186,7 +192,7 @@ async fn rollback_watch_events_and_history_agree() -> Result<()> {
     assert_eq!(push(&fixture, &second, &[]).await?.code, 0);
     let result = run(&fixture, &["rollback", "--service", "web", "--wait", "--reason", "ugly"]).await?;
     assert_eq!(result.code, 0, "{result:#?}");
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     let history = fixture.history_at(0).await?;
     assert_eq!(history.len(), 3);
     let result = run(&fixture, &["history", "--service", "web"]).await?;
@@ -194,8 +200,8 @@ async fn rollback_watch_events_and_history_agree() -> Result<()> {
     assert_eq!((result.code, events.code), (0, 0), "{result:#?}{events:#?}");
     for rollout in &history {
         let name = format!("r{}", rollout.id);
-        assert!(result.out.contains(&name), "{name} in {result:#?}");
-        assert!(events.out.contains(&name), "{name} in {events:#?}");
+        assert!(result.out.contains(&name), "expected {name} in {result:#?}");
+        assert!(events.out.contains(&name), "expected {name} in {events:#?}");
         let watched = run(&fixture, &["watch", &name, "--service", "web"]).await?;
         assert_eq!(watched.code, 0, "{watched:#?}");
     }

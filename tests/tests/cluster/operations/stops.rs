@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use api::v1::{HostPhase, StatusResponse};
 use demo::releases::Recipe;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, host, policy, wait_for_output, service_pids, web};
+use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, host, policy, run_ok, service_pids, wait_for_output, web};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stop_persists_through_reboots_and_new_hosts() -> Result<()> {
@@ -14,7 +14,8 @@ async fn stop_persists_through_reboots_and_new_hosts() -> Result<()> {
     expect_exit(&fixture, &[], 0, "stop web --reason audit", (64, "--yes")).await?;
     let output =
         expect_exit(&fixture, &[], 0, "stop web --reason audit --yes --wait", (0, "web is stopped")).await?;
-    let nothing_runs = |fixture: &TestFleet| fixture.fleet.agents.iter().all(|agent| service_pids(agent).is_empty());
+    let nothing_runs =
+        |fixture: &TestFleet| fixture.fleet.agents.iter().all(|agent| service_pids(agent).is_empty());
     assert!(nothing_runs(&fixture), "{output}");
     expect_exit(&fixture, &[], 0, "status --check", (0, "stopped by engineer (as ann): audit")).await?;
     let second = fixture.release(&Recipe::good("release-2"))?;
@@ -28,7 +29,7 @@ async fn stop_persists_through_reboots_and_new_hosts() -> Result<()> {
     run_ok(&fixture, &[0], "stop web --reason again --yes --wait").await?;
     assert!(nothing_runs(&fixture));
     run_ok(&fixture, &[0], "start web --wait").await?;
-    fixture.all_on(&first.release.context("a release")?.id).await.map(drop)
+    fixture.all_on(&first.release.context("missing release")?.id).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +52,7 @@ async fn concurrent_drains_take_all_slots_atomically() -> Result<()> {
     tokio::try_join!(run_ok(&fixture, &[0], "hosts drain h1"), run_ok(&fixture, &[1], "hosts drain h2"))?;
     wait_for_output(&fixture, "status jobs", "no free slot").await?;
     let status = fixture.fleet.status().await?;
-    assert!(web(&status).context("web")?.hosts.iter().all(|host| host.change.is_none()), "{status:#?}");
+    assert!(web(&status).context("missing web")?.hosts.iter().all(|host| host.change.is_none()), "{status:#?}");
 
     run_ok(&fixture, &[0], "hosts admit h3 --service jobs").await?;
     let is_parked = |status: &StatusResponse, name| {

@@ -4,7 +4,8 @@ use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::releases::Recipe;
 use tests::{
-    AgentCommand, TestFleet, by, client, run_ok, wait_for_new_cluster, host, keeper_of, policy, service_pid, show, run_cli, poll_until,
+    AgentCommand, TestFleet, by, client, host, keeper_of, policy, poll_until, run_cli, run_ok, service_pid,
+    show, wait_for_new_cluster,
 };
 
 /// Corrupts a file's contents. `None` deletes the file.
@@ -37,8 +38,7 @@ async fn start_and_expect_failure(fixture: &mut TestFleet, number: usize) -> Res
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn damaged_voter_reports_the_file_and_rejoins()
--> Result<()> {
+async fn damaged_voter_reports_the_file_and_rejoins() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let load = fixture.load()?;
     let leader = fixture.leader().await?;
@@ -77,7 +77,7 @@ async fn damaged_voter_reports_the_file_and_rejoins()
     }
     std::fs::remove_dir_all(state.join("raft"))?;
     fixture.fleet.start(number)?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let serves = |status: &v1::StatusResponse| {
         host(status, &name).is_some_and(|host| {
             host.change.is_none()
@@ -88,9 +88,10 @@ async fn damaged_voter_reports_the_file_and_rejoins()
     fixture.wait_at(leader, "the new node's host is in service", serves).await?;
     let agent = &fixture.fleet.agents[number];
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
-    let push = fixture.push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy())).await??;
+    let push =
+        fixture.push_at(number, &fixture.release(&Recipe::good("release-2"))?, Some(policy())).await??;
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())
@@ -134,14 +135,15 @@ async fn damaged_sole_voter_recovers_from_a_backup() -> Result<()> {
     fixture.fleet.formed().await?;
     let empty = show(&fixture, 0).await?.cluster;
     ensure!(empty != old);
-    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes")).await?;
+    run_ok(&fixture, &[0], &format!("cluster recover --from {file} --lost h1 --reason damaged --yes"))
+        .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     let agent = &fixture.fleet.agents[0];
     assert_eq!((keeper_of(agent)?, service_pid(agent)?), processes, "the service should keep running");
     assert_eq!(fixture.migrations_of("release-1"), 1, "the migration should not run again");
     let push = fixture.serve(&Recipe::good("release-2")).await?;
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     assert_eq!(fixture.history_at(0).await?.len(), 2);
     Ok(())
 }
@@ -174,7 +176,7 @@ async fn damaged_majority_recovers_from_the_survivor() -> Result<()> {
     }
     let voters = async || (show(&fixture, 0).await.ok()?.voters.len() == 3).then_some(());
     poll_until("three hosts vote again", voters).await?;
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     assert_eq!(fixture.pids().await?, pids, "the services should keep running");
     Ok(())
 }

@@ -6,7 +6,9 @@ use anyhow::{Context, Result, ensure};
 use api::v1::{self, agent_client::AgentClient};
 use demo::{releases::Recipe, trust};
 use rustix::process::Signal;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, wait_for_new_cluster, service_pid, show, run_cli, web, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, poll_until, run_cli, run_ok, service_pid, show, wait_for_new_cluster, web,
+};
 
 /// Marks `cluster` as superseded by the lost cluster `to`, as the first half of a recovery does.
 async fn supersede(fixture: &TestFleet, cluster: &str, to: &str) -> Result<()> {
@@ -76,7 +78,7 @@ async fn backup_restores_after_all_disks_are_lost() -> Result<()> {
     for number in [1, 2] {
         assert_eq!(wait_for_new_cluster(&fixture, number, &empty).await?, new);
     }
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
     fixture.all_on(&release).await?;
@@ -125,14 +127,14 @@ async fn restore_needs_a_majority_in_the_empty_cluster() -> Result<()> {
     }
     let has_three_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 3);
     fixture.fleet.wait_for("all three have enrolled again", WAIT_TIMEOUT, has_three_hosts).await?;
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
     assert_eq!(wait_for_new_cluster(&fixture, gone, &empty).await?, new);
     assert_eq!(fixture.migrations_of("release-1"), 1);
     Ok(())
 }
 
 /// Waits until five hosts vote. Returns the indexes of the voters and of the other hosts.
-pub(crate) async fn five_vote(fixture: &TestFleet, at: usize) -> Result<(Vec<usize>, Vec<usize>)> {
+pub(crate) async fn wait_for_five_voters(fixture: &TestFleet, at: usize) -> Result<(Vec<usize>, Vec<usize>)> {
     let shown = poll_until("there are five voters and no learners", async || {
         let shown = show(fixture, at).await.ok()?;
         (shown.voters.len() == 5 && shown.learners.is_empty() && !shown.stale).then_some(shown.voters)
@@ -152,7 +154,7 @@ pub(crate) fn names(fixture: &TestFleet, numbers: impl IntoIterator<Item = usize
 #[ignore = "slow"]
 async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(7).await?;
-    let (lost, left) = five_vote(&fixture, 0).await?;
+    let (lost, left) = wait_for_five_voters(&fixture, 0).await?;
     let one = left[0];
     let other = left[1];
     let old = show(&fixture, one).await?.cluster;
@@ -177,10 +179,10 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     for number in &lost {
         fixture.fleet.start(*number)?;
     }
-    five_vote(&fixture, one).await?;
+    wait_for_five_voters(&fixture, one).await?;
     fixture.fleet.start(other)?;
     assert_eq!(wait_for_new_cluster(&fixture, other, &old).await?, new);
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     let has_seven_hosts = |status: &v1::StatusResponse| web(status).is_some_and(|web| web.hosts.len() == 7);
     fixture.fleet.wait_for("the new machines have joined", WAIT_TIMEOUT, has_seven_hosts).await?;
     fixture.all_on(&release).await?;
@@ -192,15 +194,18 @@ async fn non_voters_restore_from_a_backup_twice() -> Result<()> {
     assert_eq!(fixture.migrations_of("release-1"), 1);
 
     // Lose the new cluster's voters too. Two non-voters remain again, and neither knows more than the other.
-    let (voters, left) = five_vote(&fixture, one).await?;
+    let (voters, left) = wait_for_five_voters(&fixture, one).await?;
     let asked: Vec<usize> = left.iter().copied().filter(|number| *number != other).collect();
     ensure!(asked.len() == 1, "h{} should be a non-voter: {left:?}", other + 1);
     for number in &voters {
         fixture.fleet.lose(*number)?;
     }
-    let (code, text) =
-        run_cli(&fixture, &asked, &format!("cluster recover --from {file} --lost {voted} --reason flood --yes"))
-            .await?;
+    let (code, text) = run_cli(
+        &fixture,
+        &asked,
+        &format!("cluster recover --from {file} --lost {voted} --reason flood --yes"),
+    )
+    .await?;
     ensure!(
         code == 5 && text.contains("no answer from"),
         "--lost must also name the current voters: {code}: {text}"
@@ -220,7 +225,7 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(2).await?;
     let shown = show(&fixture, 0).await?;
     let [voter] = &shown.voters[..] else { anyhow::bail!("expected one voter: {shown:?}") };
-    let one = (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("the voter")?;
+    let one = (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("missing voter")?;
     let other = 1 - one;
     let old = shown.cluster.clone();
     let [one_name, other_name] = [one, other].map(|number| fixture.fleet.agents[number].host.clone());
@@ -253,7 +258,7 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let third = wait_for_new_cluster(&fixture, one, &second).await?;
     ensure!(third != old, "{third}");
     fixture.fleet.start(other)?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     fixture.fleet.wait_for("both are in the third cluster", WAIT_TIMEOUT, has_two_hosts).await?;
     fixture.all_on(&release).await?;
     assert_eq!(wait_for_new_cluster(&fixture, other, &second).await?, third);

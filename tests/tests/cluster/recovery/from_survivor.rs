@@ -3,7 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use api::v1::{self, HostPhase, agent_client::AgentClient};
 use demo::{releases::Recipe, trust};
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, wait_for_new_cluster, host, policy, service_pid, show, run_cli, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, host, policy, poll_until, run_cli, run_ok, service_pid, show,
+    wait_for_new_cluster,
+};
 
 /// Starts five voters that serve release 1. Also returns two hosts to keep, including `with`,
 /// and three to lose, including the leader.
@@ -23,13 +26,12 @@ async fn split(fixture: &mut TestFleet, with: Option<usize>) -> Result<([usize; 
     let first = with.map_or_else(|| fixture.other_than(&[leader]), Ok)?;
     let second = fixture.other_than(&[leader, first])?;
     let lost: Vec<usize> = (0..5).filter(|number| *number != first && *number != second).collect();
-    Ok(([first, second], lost.try_into().ok().context("three others")?))
+    Ok(([first, second], lost.try_into().ok().context("expected three other hosts")?))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn minority_recovers_mid_rollout_and_voter_rejoins()
--> Result<()> {
+async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     let (mut fixture, ..) = five_voters(None).await?;
     let pids = fixture.pids().await?;
     let source = fixture.release(&Recipe { start_ms: 1500, ..Recipe::good("release-2") })?;
@@ -45,13 +47,13 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins()
     };
     let old = show(&fixture, left[0]).await?.cluster;
     let agents = [fixture.fleet.pid(left[0])?, fixture.fleet.pid(left[1])?];
-    let back = *lost.iter().find(|number| **number != leader).context("one that comes back")?;
+    let back = *lost.iter().find(|number| **number != leader).context("missing returning host")?;
     for number in lost {
         if number == back { fixture.fleet.kill(number).map(drop)? } else { fixture.fleet.lose(number)? }
     }
 
     let [a, b, c] = lost.map(|number| fixture.fleet.agents[number].host.clone());
-    let stale = poll_until("the survivors know who is missing", async || {
+    let stale = poll_until("the survivors report the missing hosts", async || {
         let (code, text) = run_cli(&fixture, &left, "status").await.ok()?;
         (code == 69 && [&a, &b, &c].iter().all(|name| text.contains(*name))).then_some(())
     });
@@ -63,7 +65,8 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins()
         run_cli(&fixture, &left, &format!("cluster recover --lost {a} {b} {c} --reason fire")).await?;
     ensure!(code == 64 && text.contains("confirmation is required"), "{code}: {text}");
     let preview =
-        run_ok(&fixture, &left, &format!("cluster recover --lost {a} {b} {c} --reason fire --dry-run")).await?;
+        run_ok(&fixture, &left, &format!("cluster recover --lost {a} {b} {c} --reason fire --dry-run"))
+            .await?;
     ensure!(preview.contains("acknowledged") && preview.contains("will be paused"), "{preview}");
     assert_eq!(show(&fixture, left[0]).await?.cluster, old, "a dry run should change nothing");
 
@@ -72,7 +75,11 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins()
     ensure!(output.contains("was rebuilt on") && output.contains("resume --service web"), "{output}");
     let new = wait_for_new_cluster(&fixture, left[0], &old).await?;
     assert_eq!(wait_for_new_cluster(&fixture, left[1], &old).await?, new);
-    assert_eq!([fixture.fleet.pid(left[0])?, fixture.fleet.pid(left[1])?], agents, "no agent was started again");
+    assert_eq!(
+        [fixture.fleet.pid(left[0])?, fixture.fleet.pid(left[1])?],
+        agents,
+        "no agent should restart"
+    );
     for number in left.into_iter().filter(|number| *number != changing) {
         let name = &fixture.fleet.agents[number].host;
         assert_eq!(service_pid(&fixture.fleet.agents[number])?, pids[name], "{name} should keep serving");
@@ -115,9 +122,9 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins()
     run_ok(&fixture, &left, "resume --service web").await?;
     let ended = fixture.watch_without(&push, &lost).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    let release = push.release.context("a release")?.id;
+    let release = push.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
-    assert_eq!(fixture.migrations_of("release-2"), 1, "counted by the migration itself");
+    assert_eq!(fixture.migrations_of("release-2"), 1, "unexpected number of migration runs");
     // Followers receive the last events slightly later.
     poll_until("both agents have the same events", async || {
         let one = fixture.events_at(back).await.ok()?;
@@ -140,7 +147,8 @@ async fn returning_majority_joins_the_new_cluster() -> Result<()> {
     let [a, b, c] = lost.map(|number| fixture.fleet.agents[number].host.clone());
     let recover = format!("cluster recover --lost {a} --lost {b} --lost {c} --reason fire --yes");
     // Nothing is rebuilt while a majority could still answer, and a second time is refused.
-    poll_until("the survivors are without a leader", async || run_ok(&fixture, &left, &recover).await.ok()).await?;
+    poll_until("the survivors are without a leader", async || run_ok(&fixture, &left, &recover).await.ok())
+        .await?;
     let new = wait_for_new_cluster(&fixture, left[0], &old).await?;
     wait_for_new_cluster(&fixture, left[1], &old).await?;
     let (code, text) = run_cli(&fixture, &left, &recover).await?;
@@ -158,7 +166,7 @@ async fn returning_majority_joins_the_new_cluster() -> Result<()> {
     voters.await?;
     assert_eq!(fixture.pids().await?, pids, "the services should keep running");
     let push = fixture.serve(&Recipe::good("release-2")).await?;
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     assert_eq!((fixture.migrations_of("release-1"), fixture.migrations_of("release-2")), (1, 1));
     Ok(())
 }

@@ -5,7 +5,7 @@ pub(crate) mod fixture;
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result};
-use tests::{expect_exit, wait_for_new_cluster, wait_for_output, service_pids, show, run_cli, poll_until};
+use tests::{expect_exit, poll_until, run_cli, service_pids, show, wait_for_new_cluster, wait_for_output};
 
 use self::fixture::Site;
 
@@ -52,7 +52,7 @@ async fn older_backup_keeps_the_adopted_release_and_secrets() -> Result<()> {
     let mut site = Site::start(2).await?;
     let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
-    let voter = show(&site.fixture, 0).await?.leader.context("a leader")?;
+    let voter = show(&site.fixture, 0).await?.leader.context("missing leader")?;
     site.rotate_secret().await?;
     site.deploy().await?;
     site.damage_logs(&[0, 1])?;
@@ -145,7 +145,7 @@ async fn restarted_voter_waits_for_its_peer_to_time_out() -> Result<()> {
     site.fixture.fleet.signal(1 - voter, rustix::process::Signal::STOP)?;
     site.fixture.fleet.start(voter)?;
     let commit = async || tests::run_ok(&site.fixture, &[voter], "freeze --reason test").await.ok();
-    poll_until("the voter goes on alone", commit).await?;
+    poll_until("the voter continues alone", commit).await?;
     let log = fs::read_to_string(&site.fixture.fleet.agents[voter].log)?;
     assert!(log.contains("assuming that it has not replaced this cluster"), "{log}");
     site.fixture.fleet.signal(1 - voter, rustix::process::Signal::CONT)
@@ -169,7 +169,8 @@ async fn host_without_a_log_shows_its_services_and_takes_over() -> Result<()> {
     let mut site = Site::start(4).await?;
     let backup = site.fixture.dir().join("fleet.backup").display().to_string();
     site.run(&format!("cluster backup --to {backup}")).await?;
-    let names: Vec<String> = show(&site.fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
+    let names: Vec<String> =
+        show(&site.fixture, 0).await?.voters.into_iter().map(|voter| voter.host).collect();
     let voters = names.iter().map(|name| site.fixture.number(name)).collect::<Result<Vec<_>>>()?;
     let survivor = site.fixture.other_than(&voters)?;
     voters.iter().try_for_each(|voter| site.power_off(*voter))?;
@@ -200,5 +201,5 @@ async fn reset_refuses_an_intact_log() -> Result<()> {
 fn reset(site: &Site, host: usize) -> Result<(i32, String)> {
     let mut command = Command::new(site.fixture.agent_program());
     let output = command.args(["reset-cluster", "--state-dir"]).arg(site.state(host)).output()?;
-    Ok((output.status.code().context("an exit code")?, String::from_utf8(output.stderr)?))
+    Ok((output.status.code().context("missing exit code")?, String::from_utf8(output.stderr)?))
 }

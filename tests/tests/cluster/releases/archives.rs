@@ -9,7 +9,8 @@ use demo::{
     programs::Released,
 };
 use tests::{
-    Files, TestFleet, Web, answer_at, by, client, run_ok, exit_of, host, next_of, packed, policy, run_cli, poll_until,
+    Files, TestFleet, Web, answer_at, by, client, exit_of, host, next_of, packed, policy, poll_until,
+    run_cli, run_ok,
 };
 
 /// The release that users of the Terraform modules push first.
@@ -18,8 +19,7 @@ const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../terraform/examples/
 const PROBE: &str = r#"probe = { kind = "http", path = "/healthz" }"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn download_resumes_and_keeps_the_release_id()
--> Result<()> {
+async fn download_resumes_and_keeps_the_release_id() -> Result<()> {
     let mut fixture = TestFleet::formed(3).await?;
     let (root, archive) = packed(&fixture, "release-1").await?;
     let away = fixture.dir().join("away");
@@ -28,13 +28,17 @@ async fn download_resumes_and_keeps_the_release_id()
     let address = files.put(&archive)?;
     files.truncate_responses(2);
     let push = fixture.push(&address, policy()).await?;
-    let release = push.release.clone().context("a release")?;
+    let release = push.release.clone().context("missing release")?;
     assert_eq!(release.source, address);
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     fixture.all_on(&release.id).await?;
     assert_eq!(fixture.answers().await?, vec![release.id.clone(); 3]);
-    assert_eq!((files.request_count(), files.range_responses()), (3, 2), "one host should download and resume");
+    assert_eq!(
+        (files.request_count(), files.range_responses()),
+        (3, 2),
+        "one host should download and resume"
+    );
 
     let again = fixture.push(&away.display().to_string(), policy()).await?;
     ensure!(again.joined, "the same content should be the same release: {again:#?}");
@@ -83,7 +87,10 @@ async fn archive_of_a_stuck_directory_push_needs_abort() -> Result<()> {
     fixture.wait_at(asked, &format!("{name} has no such directory"), lacks).await?;
     let files = Files::start().await?;
     let address = files.put(&archive)?;
-    let refused = fixture.push_at(asked, &address, None).await?.expect_err("the stuck rollout would not use the archive");
+    let refused = fixture
+        .push_at(asked, &address, None)
+        .await?
+        .expect_err("the stuck rollout would not use the archive");
     assert_eq!(exit_of(&refused), Some(5), "{refused:?}");
     ensure!(next_of(&refused).is_some_and(|next| next.contains("abort")), "{refused:?}");
     let abort =
@@ -111,13 +118,13 @@ async fn channel_may_name_an_archive() -> Result<()> {
         let all = fixture.history_at(0).await.ok()?;
         all.into_iter().find(|rollout| rollout.ended_ms.is_some())
     });
-    let target = rollout.await?.target.context("a target")?;
+    let target = rollout.await?.target.context("missing target")?;
     fixture.all_on(&target.id).await?;
     let late = fixture.fleet.add()?;
     fixture.fleet.start(late)?;
     let ip = fixture.fleet.agents[late].address.ip();
     poll_until("a new host serves it", async || answer_at(ip, SERVICE_PORT).await.ok()).await?;
-    assert_eq!(files.request_count(), 1, "hosts pass the archive on");
+    assert_eq!(files.request_count(), 1, "hosts should share the archive");
     Ok(())
 }
 
@@ -125,7 +132,7 @@ async fn channel_may_name_an_archive() -> Result<()> {
 fn free_port() -> Result<u16> {
     let first = 20_000 + u16::try_from(std::process::id() % 10_000)?;
     let is_free = |port: &u16| TcpListener::bind(("0.0.0.0", *port)).is_ok();
-    (first..32_000).find(is_free).context("a free port")
+    (first..32_000).find(is_free).context("no free port")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -153,7 +160,7 @@ async fn terraform_example_packs_and_serves() -> Result<()> {
     let push = fixture.push(&files.put(Path::new(output.trim_end()))?, policy()).await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     assert_eq!(answer_at(ip, port).await?, fs::read_to_string(format!("{HELLO}/public/index.html"))?);
     Ok(())
 }

@@ -6,12 +6,13 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{WAIT_TIMEOUT, TestFleet, Web, by, client, run_ok, expect_exit, policy, web, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, Web, by, client, expect_exit, policy, poll_until, run_ok, web};
 
 /// Starts three hosts that follow `url`, with the test policy.
 async fn following(url: &str) -> Result<TestFleet> {
     let mut fixture =
-        TestFleet::with_service_config(3, &format!("channel = {{ url = \"{url}\", poll = \"200ms\" }}\n")).await?;
+        TestFleet::with_service_config(3, &format!("channel = {{ url = \"{url}\", poll = \"200ms\" }}\n"))
+            .await?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     let request =
@@ -32,7 +33,7 @@ async fn rolled_out(fixture: &mut TestFleet, count: usize) -> Result<v1::Rollout
         Some(newest.clone())
     });
     let newest = newest.await?;
-    let release = newest.target.clone().context("a target")?.id;
+    let release = newest.target.clone().context("missing target")?.id;
     fixture.all_on(&release).await?;
     Ok(newest)
 }
@@ -42,9 +43,9 @@ fn channel(status: &v1::StatusResponse) -> Option<&v1::Channel> {
 }
 
 /// How often the agents have logged this.
-fn logged(fixture: &TestFleet, words: &str) -> usize {
+fn logged(fixture: &TestFleet, expected: &str) -> usize {
     let logs = fixture.fleet.agents.iter().filter_map(|agent| std::fs::read_to_string(&agent.log).ok());
-    logs.map(|log| log.matches(words).count()).sum()
+    logs.map(|log| log.matches(expected).count()).sum()
 }
 
 async fn refusals(fixture: &TestFleet) -> Result<Vec<String>> {
@@ -54,8 +55,7 @@ async fn refusals(fixture: &TestFleet) -> Result<Vec<String>> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn each_channel_release_is_rolled_out_once() -> Result<()>
-{
+async fn each_channel_release_is_rolled_out_once() -> Result<()> {
     let server = Web::start().await?;
     let mut fixture = following(&server.url()).await?;
     server.wait_for_requests(2).await?;
@@ -68,9 +68,9 @@ async fn each_channel_release_is_rolled_out_once() -> Result<()>
         r#"{{"path": "{second}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#
     ));
     let rollout = rolled_out(&mut fixture, 2).await?;
-    let from = rollout.provenance.context("the provenance")?;
+    let from = rollout.provenance.context("missing provenance")?;
     assert_eq!([from.git_rev, from.ci_run, from.author], ["1a2b", "https://ci/7", "ann"]);
-    assert_eq!(rollout.by.context("the requester")?.name, format!("channel {}", server.url()));
+    assert_eq!(rollout.by.context("missing requester")?.name, format!("channel {}", server.url()));
     let unchanged = server.unchanged();
     server.wait_for_requests(3).await?;
     ensure!(unchanged < server.unchanged(), "polls should send the ETag");
@@ -84,7 +84,7 @@ async fn each_channel_release_is_rolled_out_once() -> Result<()>
     assert_eq!(fixture.history_at(0).await?.len(), 3);
 
     // That also holds after a failover and a full restart, although each new leader reads the channel afresh.
-    let leader = fixture.fleet.status().await?.leader.context("a leader")?;
+    let leader = fixture.fleet.status().await?.leader.context("missing leader")?;
     let leader = fixture.number(&leader)?;
     fixture.fleet.kill(leader)?;
     server.wait_for_requests(3).await?;
@@ -102,7 +102,7 @@ async fn each_channel_release_is_rolled_out_once() -> Result<()>
     server.set_body(&third);
     let rollout = rolled_out(&mut fixture, 4).await?;
     let status = fixture.fleet.status().await?;
-    let channel = channel(&status).context("the channel")?;
+    let channel = channel(&status).context("missing channel")?;
     assert_eq!(
         (channel.url.clone(), channel.release.clone()),
         (server.url(), rollout.target.map(|it| it.id))
@@ -167,14 +167,18 @@ async fn unreadable_channel_is_reported_and_harmless() -> Result<()> {
         let trouble = channel(status).and_then(|channel| channel.trouble.as_deref());
         trouble.is_some_and(|why| why.contains("it answered 503"))
     };
-    fixture.fleet.wait_for("the status says that the channel cannot be read", WAIT_TIMEOUT, is_unreadable).await?;
+    fixture
+        .fleet
+        .wait_for("the status says that the channel cannot be read", WAIT_TIMEOUT, is_unreadable)
+        .await?;
     server.wait_for_requests(2).await?;
     let first = fixture.serve(&Recipe::good("release-1")).await?;
     assert_eq!(logged(&fixture, "the channel cannot be read"), 1, "the error should be logged once");
-    fixture.all_on(&first.release.context("a release")?.id).await?;
+    fixture.all_on(&first.release.context("missing release")?.id).await?;
 
     server.fail(false);
-    let is_readable = |status: &v1::StatusResponse| channel(status).is_some_and(|channel| channel.trouble.is_none());
+    let is_readable =
+        |status: &v1::StatusResponse| channel(status).is_some_and(|channel| channel.trouble.is_none());
     fixture.fleet.wait_for("the status says that the channel can be read", WAIT_TIMEOUT, is_readable).await?;
     assert_eq!(logged(&fixture, "the channel can be read again"), 1);
     let second = fixture.release(&Recipe::good("release-2"))?;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
-use tests::{Files, AgentCommand, TestFleet, packed, policy, run_cli};
+use tests::{AgentCommand, Files, TestFleet, packed, policy, run_cli};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpListener,
@@ -64,7 +64,7 @@ async fn download_follows_allowed_redirects_and_resumes() -> Result<()> {
     fixture.fleet.formed().await?;
     files.truncate_responses(2);
     let push = fixture.push(&address, policy()).await?;
-    assert_eq!(push.release.as_ref().context("a release")?.source, address);
+    assert_eq!(push.release.as_ref().context("missing release")?.source, address);
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
     assert_eq!((files.request_count(), files.range_responses()), (3, 2));
     let requests = requests.lock().unwrap();

@@ -14,13 +14,12 @@ use tests::{TestFleet, by, client, policy, poll_until};
 const WRITES: &str = "{ mkdir cache; date > cache/page; echo $$ > serve.pid; echo 17 > NAME; rm -f bin/migrate; } 2> /dev/null";
 
 fn id(push: &v1::PushResponse) -> Result<String> {
-    Ok(push.release.clone().context("the release that was pushed")?.id)
+    Ok(push.release.clone().context("missing pushed release")?.id)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn modified_release_survives_reboot_without_source() -> Result<()>
-{
+async fn modified_release_survives_reboot_without_source() -> Result<()> {
     let recipe = Recipe { first: WRITES.into(), ..Recipe::good("release-1") };
     let (mut fixture, push) = TestFleet::serving_recipe(1, &recipe).await?;
     let release = id(&push)?;
@@ -28,7 +27,8 @@ async fn modified_release_survives_reboot_without_source() -> Result<()>
     for _ in 0..2 {
         fixture.reboot(0)?;
         fixture.all_on(&release).await?;
-        let serves = async || fixture.answers().await.ok().filter(|answers| answers[..] == [release.as_str()]);
+        let serves =
+            async || fixture.answers().await.ok().filter(|answers| answers[..] == [release.as_str()]);
         poll_until("the service answers", serves).await?;
     }
     Ok(())

@@ -12,7 +12,7 @@ use std::{fs, io::Read as _, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use demo::{programs::Released, releases::Recipe};
-use tests::{TestFleet, run_ok, expect_exit, packed, policy, poll_until};
+use tests::{TestFleet, expect_exit, packed, policy, poll_until, run_ok};
 
 const UPLOADS_ONLY: &str = "sources = ['upload']\n";
 
@@ -38,7 +38,7 @@ fn release(fixture: &TestFleet, name: &str, megabytes: u64) -> Result<String> {
 }
 
 async fn last_pushed(fixture: &TestFleet, at: usize) -> Result<api::v1::Release> {
-    fixture.history_at(at).await?.into_iter().next().and_then(|rollout| rollout.target).context("a rollout")
+    fixture.history_at(at).await?.into_iter().next().and_then(|rollout| rollout.target).context("missing rollout")
 }
 
 fn has(fixture: &TestFleet, host: usize, id: &str) -> bool {
@@ -49,7 +49,7 @@ fn has(fixture: &TestFleet, host: usize, id: &str) -> bool {
 fn received(fixture: &TestFleet, host: usize) -> Result<Vec<u64>> {
     let log = fs::read_to_string(&fixture.fleet.agents[host].log)?;
     let lines = log.lines().filter(|line| line.contains("received a release from other hosts"));
-    lines.map(|line| Ok(line.rsplit_once("bytes=").context("a size")?.1.parse()?)).collect()
+    lines.map(|line| Ok(line.rsplit_once("bytes=").context("missing size")?.1.parse()?)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -59,7 +59,8 @@ async fn uploads_are_replicated_and_incremental() -> Result<()> {
     expect_exit(&fixture, &[], 0, &format!("push {root}/bin"), (5, "has no bin/serve")).await?;
     expect_exit(&fixture, &[], 0, &format!("push {root} --no-upload"), (5, "outside service.web.sources"))
         .await?;
-    expect_exit(&fixture, &[], 0, &format!("push {root}"), (0, "uploaded 4 of 4 files to h1 (3.0 MB)")).await?;
+    expect_exit(&fixture, &[], 0, &format!("push {root}"), (0, "uploaded 4 of 4 files to h1 (3.0 MB)"))
+        .await?;
     let first = last_pushed(&fixture, 0).await?;
     assert!((0..4).filter(|host| has(&fixture, *host, &first.id)).count() >= 3);
     fixture.all_on(&first.id).await?;
@@ -67,7 +68,8 @@ async fn uploads_are_replicated_and_incremental() -> Result<()> {
 
     fs::write(format!("{root}/NAME"), "second")?;
     fs::remove_file(format!("{root}/bin/migrate"))?;
-    expect_exit(&fixture, &[], 1, &format!("push {root} --dry-run"), (0, "uploaded 1 of 3 files to h2")).await?;
+    expect_exit(&fixture, &[], 1, &format!("push {root} --dry-run"), (0, "uploaded 1 of 3 files to h2"))
+        .await?;
     assert_eq!(last_pushed(&fixture, 0).await?, first);
     run_ok(&fixture, &[1], &format!("push {root} --wait")).await?;
     assert_eq!(fixture.answers().await?, vec![last_pushed(&fixture, 0).await?.id; 4]);
@@ -85,12 +87,15 @@ async fn files_are_uploaded_but_shared_directories_are_not() -> Result<()> {
     let gz = fixture.dir().join("release.tar.gz");
     let output = run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;
     let first = last_pushed(&fixture, 0).await?;
-    assert!(!output.contains("uploaded") && first.source == root && received(&fixture, 1)?.is_empty(), "{output}");
+    assert!(
+        !output.contains("uploaded") && first.source == root && received(&fixture, 1)?.is_empty(),
+        "{output}"
+    );
     ensure!(Command::new("tar").arg("-czf").arg(&gz).args(["-C", &root, "."]).status()?.success());
     for archive in [zst, gz] {
         expect_exit(&fixture, &[], 0, &format!("push {}", archive.display()), (0, "uploaded 0 of 4 files"))
             .await?;
-        assert_eq!(last_pushed(&fixture, 0).await?, first, "the same content has the same id");
+        assert_eq!(last_pushed(&fixture, 0).await?, first, "the same content should have the same id");
     }
     expect_exit(
         &fixture,
@@ -132,8 +137,10 @@ async fn rollback_works_after_every_host_is_replaced() -> Result<()> {
         let is_replaced = |shown: &api::v1::ClusterShowResponse| {
             shown.voters.len() == 3 && shown.voters.iter().all(|it| it.host != name)
         };
-        poll_until("the old voter is replaced", async || tests::show(&fixture, new).await.ok().filter(is_replaced))
-            .await?;
+        poll_until("the old voter is replaced", async || {
+            tests::show(&fixture, new).await.ok().filter(is_replaced)
+        })
+        .await?;
     }
     run_ok(&fixture, &[5], "rollback --wait").await?;
     fixture.all_on(&ids[0]).await.map(drop)
@@ -145,7 +152,8 @@ async fn queued_upload_is_replicated_immediately() -> Result<()> {
     let fixture = fleet(2).await?;
     let slow = fixture.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-1") })?;
     run_ok(&fixture, &[0], &format!("push {slow}")).await?;
-    poll_until("the migration runs", async || (fixture.migrations_of("release-1") == 1).then_some(())).await?;
+    poll_until("the migration runs", async || (fixture.migrations_of("release-1") == 1).then_some(()))
+        .await?;
     run_ok(&fixture, &[0], &format!("push {}", release(&fixture, "release-2", 1)?)).await?;
     assert_eq!(fixture.history_at(0).await?[0].phase_word(), api::v1::RolloutWord::Queued);
     assert!(has(&fixture, 1, &last_pushed(&fixture, 0).await?.id));

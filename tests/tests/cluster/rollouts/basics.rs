@@ -3,18 +3,18 @@
 use anyhow::{Context, Result};
 use api::v1;
 use demo::releases::{Bad, Recipe};
-use tests::{WAIT_TIMEOUT, TestFleet, by, client, exit_of, hold, host, next_of, policy, service_pid, web};
+use tests::{TestFleet, WAIT_TIMEOUT, by, client, exit_of, hold, host, next_of, policy, service_pid, web};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn good_release_rolls_out_without_failed_requests() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     let before = fixture.pids().await?;
-    let balancer = fixture.balancer.as_ref().context("a balancer")?;
+    let balancer = fixture.balancer.as_ref().context("missing balancer")?;
     balancer.reset_counters("web");
     let load = fixture.load()?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
-    let release = push.release.clone().context("a release")?.id;
+    let release = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     fixture.all_on(&release).await?;
@@ -32,17 +32,22 @@ async fn good_release_rolls_out_without_failed_requests() -> Result<()> {
         _ => false,
     });
     assert_eq!(starts.count(), 3, "each host starts once:{}", watch.seen());
-    let counters = fixture.balancer.as_ref().context("a balancer")?.counters("web");
+    let counters = fixture.balancer.as_ref().context("missing balancer")?.counters("web");
     assert!(counters.in_service_min >= 2, "{counters:?}");
     Ok(())
 }
 
 /// Checks that the fleet is back on release 1, and that the failed release is quarantined.
-async fn assert_rolled_back(fixture: &mut TestFleet, first: &v1::PushResponse, source: &str, failed: &str) -> Result<()> {
-    let release = first.release.clone().context("a release")?.id;
+async fn assert_rolled_back(
+    fixture: &mut TestFleet,
+    first: &v1::PushResponse,
+    source: &str,
+    failed: &str,
+) -> Result<()> {
+    let release = first.release.clone().context("missing release")?.id;
     let status = fixture.all_on(&release).await?;
     assert_eq!(fixture.answers().await?, vec![release; 3]);
-    let web = web(&status).context("the service")?;
+    let web = web(&status).context("missing service")?;
     let quarantine: Vec<&str> = web.quarantine.iter().map(|entry| entry.release.as_str()).collect();
     assert_eq!(quarantine, [failed], "{status:#?}");
     let again = fixture.push_at(1, source, None).await?.expect_err("a quarantined release is refused");
@@ -59,7 +64,7 @@ async fn fails_on_the_canary(bad: Bad, reason: &str, tail: &str) -> Result<()> {
     let load = fixture.load()?;
     let source = fixture.release(&Recipe { bad: Some(bad), ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, v1::Policy { healthy_deadline_ms: Some(1500), ..policy() }).await?;
-    let failed = push.release.clone().context("a release")?.id;
+    let failed = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_rolled_back(&mut fixture, &first, &source, &failed).await?;
@@ -71,17 +76,17 @@ async fn fails_on_the_canary(bad: Bad, reason: &str, tail: &str) -> Result<()> {
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(!totals.releases.contains_key(&failed), "the bad release should serve no request: {totals:#?}");
     let event = watch.events.iter().find(|event| event.kind == "host_failed");
-    let event = event.with_context(|| format!("a host failed:{}", watch.seen()))?;
+    let event = event.with_context(|| format!("no host failed:{}", watch.seen()))?;
     assert!(event.text.contains(reason) && event.tail.contains(tail), "{event:#?}");
-    let canary = event.host.clone().context("the canary")?;
+    let canary = event.host.clone().context("missing canary")?;
     let status = fixture.fleet.status().await?;
     let failure = host(&status, &canary).and_then(|host| host.last_failure.clone());
-    let failure = failure.with_context(|| format!("the last failure of {canary}: {status:#?}"))?;
+    let failure = failure.with_context(|| format!("missing last failure of {canary}: {status:#?}"))?;
     assert!(failure.reason.contains(reason) && failure.tail.contains(tail), "{failure:#?}");
     assert_eq!(failure.cause(), v1::Cause::Release);
     let after = fixture.pids().await?;
     let changed: Vec<&String> = before.keys().filter(|host| before[*host] != after[*host]).collect();
-    assert_eq!(changed, [&canary], "no other host was disturbed");
+    assert_eq!(changed, [&canary], "no other host should change");
     Ok(())
 }
 
@@ -97,12 +102,12 @@ async fn unhealthy_release_is_reverted_and_quarantined() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_migration_disturbs_no_host() -> Result<()> {
+async fn failed_migration_leaves_hosts_unchanged() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
     let before = fixture.pids().await?;
     let source = fixture.release(&Recipe { bad: Some(Bad::Migrate), ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
-    let failed = push.release.clone().context("a release")?.id;
+    let failed = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::FailedInMigration, 1), "{ended:#?}");
@@ -118,7 +123,7 @@ async fn failed_migration_disturbs_no_host() -> Result<()> {
     );
     let status = fixture.fleet.status().await?;
     let known = web(&status).and_then(|web| web.migrations.iter().find(|known| known.release == failed));
-    let state = known.and_then(|known| known.state.clone()).context("the migration's state")?;
+    let state = known.and_then(|known| known.state.clone()).context("missing migration's state")?;
     assert_eq!(state.word(), v1::MigrationWord::Failed);
     assert!(state.tail.contains(tail), "{state:#?}");
     Ok(())
@@ -140,7 +145,7 @@ async fn first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
     };
     fixture.fleet.wait_for("every host is steady without a release", WAIT_TIMEOUT, idle).await?;
     for agent in &fixture.fleet.agents {
-        assert!(service_pid(agent).is_err(), "something runs on {}", agent.host);
+        assert!(service_pid(agent).is_err(), "unexpected process on {}", agent.host);
     }
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
@@ -152,12 +157,12 @@ async fn first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn on_failure_pause_halts_and_abort_rolls_back() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(3).await?;
-    let before = first.release.clone().context("a release")?.id;
+    let before = first.release.clone().context("missing release")?.id;
     let script = "if [ \"$DEPLOYINATOR_HOST\" = h3 ]; then echo not on h3; exit 7; fi".to_owned();
     let source = fixture.release(&Recipe { first: script, ..Recipe::good("release-2") })?;
     let push =
         fixture.push(&source, v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() }).await?;
-    let release = push.release.clone().context("a release")?.id;
+    let release = push.release.clone().context("missing release")?.id;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Halted, 3), "{ended:#?}");
     assert!(ended.reason.contains("h3") && ended.next.contains("abort"), "{ended:#?}");
@@ -188,7 +193,7 @@ async fn late_crash_of_an_updated_host_rolls_back() -> Result<()> {
     let script = "( sleep 1.2; kill -9 $$ ) &".to_owned();
     let source = fixture.release(&Recipe { first: script, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, policy()).await?;
-    let failed = push.release.clone().context("a release")?.id;
+    let failed = push.release.clone().context("missing release")?.id;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::RolledBack, 1), "{ended:#?}");
@@ -200,16 +205,16 @@ async fn late_crash_of_an_updated_host_rolls_back() -> Result<()> {
 async fn max_unavailable_limits_parallel_updates() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(5).await?;
     let load = fixture.load()?;
-    fixture.balancer.as_ref().context("a balancer")?.reset_counters("web");
+    fixture.balancer.as_ref().context("missing balancer")?.reset_counters("web");
     let source = fixture.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
     let push = fixture.push(&source, v1::Policy { max_unavailable: Some(2), ..policy() }).await?;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     let totals = load.stop().await;
-    let counters = fixture.balancer.as_ref().context("a balancer")?.counters("web");
+    let counters = fixture.balancer.as_ref().context("missing balancer")?.counters("web");
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
-    assert_eq!(counters.in_service_min, 3, "two at a time, and never three: {counters:?}");
+    assert_eq!(counters.in_service_min, 3, "exactly two hosts should update at a time: {counters:?}");
     let mut held = 0;
     let mut max_held = 0;
     for event in &watch.events {
@@ -221,7 +226,7 @@ async fn max_unavailable_limits_parallel_updates() -> Result<()> {
         max_held = max_held.max(held);
     }
     assert_eq!((held, max_held), (0, 2), "{}", watch.seen());
-    let release = push.release.context("a release")?.id;
+    let release = push.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     Ok(())
 }

@@ -10,12 +10,16 @@ use demo::{
     releases::{Bad, Recipe},
 };
 use localbalancer::{GroupOptions, TargetState};
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, hold, host, policy, wait_for_output, service_pids, web, poll_until};
+use tests::{
+    AgentCommand, TestFleet, expect_exit, hold, host, policy, poll_until, run_ok, service_pids,
+    wait_for_output, web,
+};
 
 const RESTART: &str = "restart --service web --wait";
 
 async fn serving(hosts: usize, more: &str, first: &Recipe) -> Result<TestFleet> {
-    let mut fixture = TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{more}")).await?;
+    let mut fixture =
+        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\n{more}")).await?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     fixture.serve(first).await?;
@@ -38,7 +42,7 @@ async fn after_first_overlap(hosts: usize) -> Result<TestFleet> {
     }
     let is_alone =
         async || fixture.fleet.agents.iter().all(|agent| service_pids(agent).len() == 1).then_some(());
-    poll_until("the old processes have ended", is_alone).await?;
+    poll_until("the old processes have exited", is_alone).await?;
     Ok(fixture)
 }
 
@@ -53,7 +57,10 @@ async fn upgrade(fixture: &mut TestFleet, number: usize) -> Result<()> {
     fixture.fleet.stop(number).await?;
     fixture.fleet.agents[number].program = None;
     fixture.fleet.start(number)?;
-    fixture.wait_at(number, "the agent answers", |status| !status.stale && web(status).is_some()).await.map(drop)
+    fixture
+        .wait_at(number, "the agent answers", |status| !status.stale && web(status).is_some())
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +78,8 @@ async fn single_host_fails_no_request_during_updates() -> Result<()> {
     expect_exit(&fixture, &[], 0, &(push("r3", Some(Bad::Exit))? + " --wait"), (1, "r3 on side a")).await?;
     run_ok(&fixture, &[0], &(push("r4", None)? + " --wait")).await?;
     assert_eq!(ports_in_service(&fixture), [SERVICE_PORT, SERVICE_PORT + 1]);
-    poll_until("only r4 runs", async || (service_pids(&fixture.fleet.agents[0]).len() == 2).then_some(())).await?;
+    poll_until("only r4 runs", async || (service_pids(&fixture.fleet.agents[0]).len() == 2).then_some(()))
+        .await?;
     let totals = load.stop().await;
     assert!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
     assert_eq!(["r2", "r3", "r4"].map(|name| fixture.migrations_of(name)), [1; 3]);
@@ -96,7 +104,8 @@ async fn drain_holds_the_next_push_but_not_a_rollback() -> Result<()> {
         assert!(service_pids(agent).contains(&pids[&agent.host]), "{} restarted the old release", agent.host);
     }
     for (name, migrates) in [("r3", false), ("r4", true)] {
-        let push = fixture.push(&fixture.release(&Recipe { migrates, ..Recipe::good(name) })?, policy()).await?;
+        let push =
+            fixture.push(&fixture.release(&Recipe { migrates, ..Recipe::good(name) })?, policy()).await?;
         let waits = |status: &v1::StatusResponse| {
             hold(status, "retiring").is_some_and(|hold| hold.rollout == Some(push.rollout))
         };
@@ -117,9 +126,10 @@ async fn crash_during_soak_returns_to_the_old_process() -> Result<()> {
     watch.until_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
     let serves = |h1: &v1::HostStatus| h1.availability() == v1::Availability::In && h1.pid.is_some();
-    let status = fixture.wait_at(0, "h1 counts as in", |status| host(status, "h1").is_some_and(serves)).await?;
-    let h1 = host(&status, "h1").context("h1")?;
-    let new = rustix::process::Pid::from_raw(h1.pid().try_into()?).context("a pid")?;
+    let status =
+        fixture.wait_at(0, "h1 counts as in", |status| host(status, "h1").is_some_and(serves)).await?;
+    let h1 = host(&status, "h1").context("missing h1")?;
+    let new = rustix::process::Pid::from_raw(h1.pid().try_into()?).context("missing pid")?;
     tests::signal(new, rustix::process::Signal::KILL)?;
     watch.until("the release is quarantined", |event| event.kind == "quarantined").await?;
     poll_until("r1 is back", async || (ports_in_service(&fixture) == [SERVICE_PORT]).then_some(())).await?;
@@ -138,17 +148,18 @@ async fn failed_soak_keeps_serving_if_old_is_quarantined() -> Result<()> {
     let third = fixture.push(&fixture.release(&Recipe::good("r3"))?, long).await?;
     let canary = fixture.watch(&third).until_phase(HostPhase::Soaking).await?;
     wait_for_output(&fixture, "status", "(idle)").await?;
-    let old = second.release.context("a release")?.id;
+    let old = second.release.context("missing release")?.id;
     run_ok(&fixture, &[0], &format!("quarantine add {old} web --reason bad")).await?;
 
     let pid = fixture.pids().await?[&canary];
-    let process = rustix::process::Pid::from_raw(pid.try_into()?).context("a pid")?;
+    let process = rustix::process::Pid::from_raw(pid.try_into()?).context("missing pid")?;
     tests::signal(process, rustix::process::Signal::STOP)?;
     let is_stuck = |it: &v1::HostStatus| it.phase() == Some(HostPhase::Stuck);
     fixture.wait_at(0, "the canary is stuck", |status| host(status, &canary).is_some_and(is_stuck)).await?;
     tests::signal(process, rustix::process::Signal::CONT)?;
     let agent = &fixture.fleet.agents[fixture.number(&canary)?];
-    let serves = async || (service_pids(agent) == [pid] && ports_in_service(&fixture).len() == 2).then_some(());
+    let serves =
+        async || (service_pids(agent) == [pid] && ports_in_service(&fixture).len() == 2).then_some(());
     poll_until("only r3 runs there, and it is in service", serves).await
 }
 
@@ -182,7 +193,7 @@ async fn single_copy_service_halts_without_quarantine() -> Result<()> {
         assert!(output.contains("the lock is taken"), "{output}");
     }
     assert_eq!(load.stop().await.failed, 0);
-    assert_eq!(web(&fixture.fleet.status().await?).context("web")?.quarantine, []);
+    assert_eq!(web(&fixture.fleet.status().await?).context("missing web")?.quarantine, []);
     let file = fixture.dir().join("replace.toml");
     fs::write(&file, "beside = false\nsoak = '200ms'")?;
     run_ok(&fixture, &[0], &format!("policy set {} --service web", file.display())).await?;
@@ -202,7 +213,8 @@ async fn busy_port_holds_and_removing_beside_moves_back() -> Result<()> {
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
 
     fixture.fleet.stop(0).await?;
-    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config).replace("beside =", "# beside =")?;
+    AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
+        .replace("beside =", "# beside =")?;
     fixture.fleet.start(0)?;
     wait_for_output(&fixture, "status", &format!("at port {BESIDE_PORT}")).await?;
     run_ok(&fixture, &[0], RESTART).await?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use api::v1;
 use demo::releases::{Bad, Recipe};
 use serde_json::Value;
-use tests::{WAIT_TIMEOUT, TestFleet, hold, policy, web, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, hold, policy, poll_until, web};
 use tokio::time::timeout;
 
 #[derive(Debug)]
@@ -20,9 +20,9 @@ async fn dry_run(fixture: &TestFleet, agent: &str, source: &str, more: &[&str]) 
     let mut command = tokio::process::Command::from(fixture.fleet.cli());
     command.args(["push", source, "--service", "web", "--dry-run", "--agent", agent]).args(more);
     let output = timeout(WAIT_TIMEOUT, command.kill_on_drop(true).output()).await;
-    let Output { status, stdout, stderr } = output.context("waited until deployinator ended")??;
+    let Output { status, stdout, stderr } = output.context("waited until deployinator exited")??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let code = status.code().with_context(|| format!("deployinator ended by {status}"))?;
+    let code = status.code().with_context(|| format!("deployinator exited with {status}"))?;
     Ok(CliResult { code, out: text(stdout), err: text(stderr) })
 }
 
@@ -62,7 +62,7 @@ async fn every_agent_predicts_the_actual_rollout() -> Result<()> {
     let address = fixture.fleet.agents[3].address.to_string();
     let result = dry_run(&fixture, &address, &source, &[]).await?;
     for words in ["would start immediately", "h1", "h4", "nothing was changed"] {
-        assert!(result.code == 0 && result.out.contains(words), "{words:?} in {result:#?}");
+        assert!(result.code == 0 && result.out.contains(words), "expected {words:?} in {result:#?}");
     }
     let after = fixture.fleet.status_of(0).await?;
     let service =
@@ -122,7 +122,7 @@ async fn dry_run_reports_blockers_with_exit_codes() -> Result<()> {
         "hosts exclude",
         "would be blocked there",
     ] {
-        assert!(result.out.contains(words), "{words:?} in {result:#?}");
+        assert!(result.out.contains(words), "expected {words:?} in {result:#?}");
     }
     let status = fixture.fleet.status_of(0).await?;
     assert!(hold(&status, "budget_spent").is_none(), "a dry run should create no hold: {status:#?}");

@@ -8,13 +8,14 @@ use demo::{
     programs::Programs,
     releases::{Bad, Recipe},
 };
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output, service_pids, run_cli, poll_until};
+use tests::{TestFleet, expect_exit, poll_until, run_cli, run_ok, service_pids, wait_for_output};
 
 const FALLBACK: &str = "now stops the old release first";
 
 async fn site(hosts: usize, first: &Recipe) -> Result<TestFleet> {
     let mut fixture =
-        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n")).await?;
+        TestFleet::with_service_config(hosts, &format!("beside = {BESIDE_PORT}\nbeside_fallback = true\n"))
+            .await?;
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     fixture.serve(first).await?;
@@ -132,7 +133,7 @@ async fn taken_second_port_and_new_instances_stop_first() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn rollback_names_a_dead_host_and_its_return_is_noticed() -> Result<()> {
+async fn rollback_reports_dead_host_and_detects_its_return() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(3).await?;
     fixture.serve(&Recipe::good("r2")).await?;
     fixture.power_off(2)?;
@@ -146,7 +147,8 @@ async fn rollback_names_a_dead_host_and_its_return_is_noticed() -> Result<()> {
         (75, "hosts exclude h3"),
     )
     .await?;
-    expect_exit(&fixture, &[], 0, "rollback --urgent", (0, "h3 is unreachable, and the rollback waits")).await?;
+    expect_exit(&fixture, &[], 0, "rollback --urgent", (0, "h3 is unreachable, and the rollback waits"))
+        .await?;
     run_ok(&fixture, &[0], "hosts exclude h3 --reason off --yes").await?;
     run_ok(&fixture, &[0], "watch").await?;
     push(&fixture, &Recipe::good("r3"), (0, "excluded hosts keep their release")).await?;
@@ -154,7 +156,9 @@ async fn rollback_names_a_dead_host_and_its_return_is_noticed() -> Result<()> {
     wait_for_output(&fixture, "status", "h3 is excluded, and serves a quarantined release").await?;
     assert_eq!(run_cli(&fixture, &[0], "status --check").await?.0, 1);
     run_ok(&fixture, &[0], "hosts include h3 --service web").await?;
-    poll_until("the check passes", async || run_ok(&fixture, &[0], "status --check").await.ok()).await.map(drop)
+    poll_until("the check passes", async || run_ok(&fixture, &[0], "status --check").await.ok())
+        .await
+        .map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +183,7 @@ async fn rollback_blames_target_only_if_current_works() -> Result<()> {
 #[ignore = "slow"]
 async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
     let (fixture, first) = TestFleet::serving(1).await?;
-    let first = first.release.context("a release")?;
+    let first = first.release.context("missing release")?;
     for number in 2..10 {
         fixture.serve(&Recipe::good(&format!("r{number}"))).await?;
     }
@@ -198,9 +202,10 @@ async fn rollback_confirms_repeats_and_refuses_lost_target() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn fallback_covers_rollbacks_but_not_a_sole_host() -> Result<()> {
-    let fixture = site(2, &starting_with("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT))).await?;
+    let fixture =
+        site(2, &starting_with("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT))).await?;
     let status = fixture.fleet.status().await?;
-    let first = tests::web(&status).and_then(|web| web.completed.clone()).context("a release")?.id;
+    let first = tests::web(&status).and_then(|web| web.completed.clone()).context("missing release")?.id;
     for name in ["r2", "r3"] {
         push(&fixture, &Recipe::good(name), (0, "starting: beside")).await?;
     }

@@ -5,12 +5,12 @@ use std::{fs, net::TcpListener};
 use anyhow::Result;
 use api::v1;
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
-use tests::{WAIT_TIMEOUT, TestFleet, hold, policy, run_cli};
+use tests::{TestFleet, WAIT_TIMEOUT, hold, policy, run_cli};
 
 /// Waits until the push is held with these words.
-async fn wait_until_held(fixture: &mut TestFleet, words: &str) -> Result<()> {
+async fn wait_until_held(fixture: &mut TestFleet, expected: &str) -> Result<()> {
     let has_hold =
-        |status: &v1::StatusResponse| hold(status, "staging").is_some_and(|hold| hold.text.contains(words));
+        |status: &v1::StatusResponse| hold(status, "staging").is_some_and(|hold| hold.text.contains(expected));
     fixture.fleet.wait_for("a hold names the cause", WAIT_TIMEOUT, has_hold).await.map(drop)
 }
 
@@ -26,12 +26,15 @@ async fn missing_environment_file_holds_the_push() -> Result<()> {
     let before = fixture.pids().await?;
 
     fs::remove_file(&file)?;
-    let words = format!("read environment file {}", file.display());
+    let expected = format!("read environment file {}", file.display());
     let source = fixture.release(&Recipe::good("release-2"))?;
     let (code, output) = run_cli(&fixture, &[0], &format!("push {source} --service web --dry-run")).await?;
-    assert!(code == 3 && output.contains(&words) && output.contains("would be blocked there"), "{code}: {output}");
+    assert!(
+        code == 3 && output.contains(&expected) && output.contains("would be blocked there"),
+        "{code}: {output}"
+    );
     let push = fixture.push(&source, policy()).await?;
-    wait_until_held(&mut fixture, &words).await?;
+    wait_until_held(&mut fixture, &expected).await?;
     assert_eq!(fixture.pids().await?, before, "the service should keep running");
 
     fs::write(&file, "A=1\n")?;
@@ -56,7 +59,7 @@ async fn missing_interpreter_holds_until_superseded() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn busy_port_holds_the_push_and_names_its_owner() -> Result<()> {
+async fn busy_port_holds_the_push_and_reports_its_owner() -> Result<()> {
     let mut fixture = TestFleet::formed(1).await?;
     let port_holder = TcpListener::bind((fixture.fleet.agents[0].address.ip(), SERVICE_PORT))?;
     let push = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;

@@ -8,10 +8,10 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{WAIT_TIMEOUT, TestFleet, by, client, exit_of, hold, next_of, policy, rollout_word, web};
+use tests::{TestFleet, WAIT_TIMEOUT, by, client, exit_of, hold, next_of, policy, rollout_word, web};
 
 fn id(push: &v1::PushResponse) -> Result<String> {
-    Ok(push.release.clone().context("a release")?.id)
+    Ok(push.release.clone().context("missing release")?.id)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +36,7 @@ async fn repeated_push_joins_the_existing_rollout() -> Result<()> {
         assert!(again.joined && again.rollout == push.rollout, "after its end: {again:?}");
         let ended = fixture.watch(&again).ended().await?;
         assert_eq!((ended.rollout, ended.exit_code), (push.rollout, 0), "{ended:#?}");
-        assert_eq!(fixture.history_at(number).await?.len(), 2, "no rollout was added");
+        assert_eq!(fixture.history_at(number).await?.len(), 2, "no rollout should be added");
     }
     assert_eq!(fixture.pids().await?, pids);
     assert_eq!(fixture.migrations_of("release-2"), 1);
@@ -68,12 +68,12 @@ async fn newer_push_supersedes_the_active_rollout() -> Result<()> {
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     assert!(
         web(&status).is_some_and(|web| web.quarantine.is_empty()),
-        "a superseded release is not quarantined"
+        "a superseded release should not be quarantined"
     );
     let events = fixture.events_at(0).await?;
     let granted = events.iter().filter(|event| event.rollout == Some(old.rollout) && event.kind == "granted");
     let granted: Vec<_> = granted.filter_map(|event| event.host.clone()).collect();
-    assert_eq!(granted, [holder], "the host in mid-step finished, and no other one started");
+    assert_eq!(granted, [holder], "the updating host should finish and no other should start");
     assert_eq!((fixture.migrations_of("release-2"), fixture.migrations_of("release-3")), (1, 1));
     Ok(())
 }
@@ -93,7 +93,7 @@ async fn push_queues_behind_a_rollback() -> Result<()> {
         web(status).and_then(|web| web.next.as_ref()).is_some_and(|next| next.id == new.rollout)
             && hold(status, "queued").is_some()
     };
-    fixture.fleet.wait_for("the push waits, and a hold says so", WAIT_TIMEOUT, waits).await?;
+    fixture.fleet.wait_for("a hold reports the queued push", WAIT_TIMEOUT, waits).await?;
     let ended = old_watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::RolledBack, 1), "{ended:#?}");
     let mut watch = fixture.watch(&new);
@@ -104,7 +104,7 @@ async fn push_queues_behind_a_rollback() -> Result<()> {
     let rolled_back =
         events.iter().position(|event| event.rollout == Some(old.rollout) && event.kind == "rollout_ended");
     let began = events.iter().position(|event| event.rollout == Some(new.rollout) && event.kind == "granted");
-    assert!(rolled_back.context("the end of the old one")? < began.context("a grant of the new one")?);
+    assert!(rolled_back.context("missing end of the old rollout")? < began.context("missing grant of the new rollout")?);
     Ok(())
 }
 
@@ -155,7 +155,7 @@ async fn invalid_source_is_refused_without_side_effects() -> Result<()> {
         "expected the known services: {refusal:?}"
     );
     assert!(next_of(&refusal).is_some_and(|next| next.contains("declare")), "{refusal:?}");
-    assert_eq!(fixture.history_at(0).await?.len(), 1, "no rollout began");
+    assert_eq!(fixture.history_at(0).await?.len(), 1, "no rollout should start");
     assert_eq!(fixture.pids().await?, pids);
     Ok(())
 }
@@ -169,7 +169,7 @@ async fn non_voter_answers_every_call() -> Result<()> {
     let voters: BTreeSet<String> = show.voters.iter().map(|voter| voter.host.clone()).collect();
     assert_eq!(voters.len(), 3, "{show:#?}");
     let follower =
-        fixture.fleet.agents.iter().position(|agent| !voters.contains(&agent.host)).context("a follower")?;
+        fixture.fleet.agents.iter().position(|agent| !voters.contains(&agent.host)).context("missing follower")?;
     let member = fixture.other_than(&[follower])?;
     let all: Vec<usize> = (0..4).filter(|number| *number != follower).collect();
 
@@ -188,8 +188,11 @@ async fn non_voter_answers_every_call() -> Result<()> {
     let show = follower_client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner();
     assert!(!show.stale && show.voters.len() == 3, "{show:#?}");
     let pause = v1::PauseRequest { service: SERVICE.into(), by: by("a test") };
-    let refusal =
-        client(fixture.fleet.agents[follower].address).await?.pause(pause).await.expect_err("nothing to pause");
+    let refusal = client(fixture.fleet.agents[follower].address)
+        .await?
+        .pause(pause)
+        .await
+        .expect_err("nothing to pause");
     assert_eq!(exit_of(&refusal), Some(5), "{refusal:?}");
     Ok(())
 }
@@ -203,7 +206,8 @@ async fn watch_fails_over_without_gaps_or_duplicates() -> Result<()> {
     let mut watch = fixture.watch(&push);
     let holder = watch.until_phase(HostPhase::Probing).await?;
     let watched = watch.address();
-    let number = fixture.fleet.agents.iter().position(|agent| agent.address == watched).context("the agent")?;
+    let number =
+        fixture.fleet.agents.iter().position(|agent| agent.address == watched).context("missing agent")?;
     eprintln!("{holder} is probed; the watched agent {number} dies");
     fixture.fleet.kill(number)?;
     if fixture.fleet.agents[number].host != holder {
@@ -214,8 +218,8 @@ async fn watch_fails_over_without_gaps_or_duplicates() -> Result<()> {
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
     assert_eq!(watch.gaps, 0);
     assert!(watch.resumed > 0);
-    let from = watch.events.first().context("events")?;
-    let to = watch.events.last().context("events")?;
+    let from = watch.events.first().context("missing events")?;
+    let to = watch.events.last().context("missing events")?;
     let place = |event: &v1::Event| event.cursor.map(|cursor| (cursor.revision, cursor.index));
     let all = fixture.events_at(fixture.other_than(&[number])?).await?;
     let between: Vec<_> =
@@ -240,7 +244,7 @@ async fn rollback_restores_the_previous_release() -> Result<()> {
     assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "release 2 did not fail");
     let history = fixture.history_at(2).await?;
     assert_eq!(history[0].kind(), v1::RolloutKind::Rollback, "{history:#?}");
-    assert_eq!(fixture.migrations_of("release-1"), 1, "a migration is not run again");
+    assert_eq!(fixture.migrations_of("release-1"), 1, "the migration should not run again");
     Ok(())
 }
 
@@ -264,11 +268,14 @@ async fn abort_reverts_updated_hosts() -> Result<()> {
     while let Some(message) = unnamed.message().await? {
         last = message.item;
     }
-    let Some(v1::watch_response::Item::Ended(seen)) = last else { anyhow::bail!("no end: {last:?}") };
+    let Some(v1::watch_response::Item::Ended(seen)) = last else { anyhow::bail!("expected an end message: {last:?}") };
     assert_eq!((seen.rollout, seen.outcome(), seen.exit_code), (push.rollout, v1::Outcome::Aborted, 1));
     let status = fixture.all_on(&id(&first)?).await?;
     assert_eq!(fixture.answers().await?, vec![id(&first)?; 3]);
-    assert!(web(&status).is_some_and(|web| web.quarantine.is_empty()), "an aborted release is not quarantined");
+    assert!(
+        web(&status).is_some_and(|web| web.quarantine.is_empty()),
+        "an aborted release should not be quarantined"
+    );
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
     Ok(())
@@ -283,23 +290,24 @@ async fn paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
     watch.until_phase(HostPhase::Starting).await?;
     let pause = v1::PauseRequest { service: SERVICE.into(), by: by("lunch") };
     client(fixture.fleet.agents[1].address).await?.pause(pause).await?;
-    watch.until("the host in mid-step finished", |event| event.kind == "host_settled").await?;
+    watch.until("the updating host finished", |event| event.kind == "host_settled").await?;
     let waits = |status: &v1::StatusResponse| {
         hold(status, "paused")
             .is_some_and(|hold| hold.text.contains("test") && hold.ends_when.contains("resume"))
             && rollout_word(status) == Some(RolloutWord::Rolling)
             && web(status).is_some_and(|web| web.slots.as_ref().is_some_and(|slots| slots.holders.is_empty()))
     };
-    let status = fixture.fleet.wait_for("the rollout is paused and all slots are free", WAIT_TIMEOUT, waits).await?;
-    let parts = &web(&status).and_then(|web| web.active.as_ref()).context("the rollout")?.parts;
+    let status =
+        fixture.fleet.wait_for("the rollout is paused and all slots are free", WAIT_TIMEOUT, waits).await?;
+    let parts = &web(&status).and_then(|web| web.active.as_ref()).context("missing rollout")?.parts;
     let changed = parts.iter().filter(|part| part.state() == v1::PartState::Changed).count();
     assert_eq!(changed, 1, "{parts:#?}");
     let resume = v1::ResumeRequest { service: SERVICE.into(), by: by("back") };
     client(fixture.fleet.agents[0].address).await?.resume(resume).await?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let paused = watch.events.iter().position(|event| event.kind == "paused").context("a pause event")?;
-    let resumed = watch.events.iter().position(|event| event.kind == "resumed").context("a resume event")?;
+    let paused = watch.events.iter().position(|event| event.kind == "paused").context("missing pause event")?;
+    let resumed = watch.events.iter().position(|event| event.kind == "resumed").context("missing resume event")?;
     let granted = watch.events[paused..resumed].iter().filter(|event| event.kind == "granted").count();
     assert_eq!(granted, 0, "{}", watch.seen());
     Ok(())

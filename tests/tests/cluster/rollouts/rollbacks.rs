@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result};
 use api::v1::{Basis, RollbackRequest};
 use demo::releases::{Bad, Recipe};
-use tests::{TestFleet, by, client, run_ok, expect_exit, run_cli, web};
+use tests::{TestFleet, by, client, expect_exit, run_cli, run_ok, web};
 use tonic::Code;
 
 /// While this file exists, releases 2 and 3 do not start.
@@ -14,7 +14,7 @@ const GATE: &str = "gate";
 /// One host after releases 1 to 3, each with a migration and a git revision; and their ids.
 async fn after_three_releases() -> Result<(TestFleet, Vec<String>)> {
     let (fixture, first) = TestFleet::serving(1).await?;
-    let mut ids = vec![first.release.context("a release")?.id];
+    let mut ids = vec![first.release.context("missing release")?.id];
     for (name, revision) in [("release-2", "2222abcdef"), ("release-3", "3333abcdef")] {
         let first = format!("while [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join(GATE).display());
         let source = fixture.release(&Recipe { first, ..Recipe::good(name) })?;
@@ -26,7 +26,7 @@ async fn after_three_releases() -> Result<(TestFleet, Vec<String>)> {
 
 async fn completed(fixture: &TestFleet) -> Result<String> {
     let status = fixture.fleet.status().await?;
-    Ok(web(&status).and_then(|web| web.completed.clone()).context("a completed release")?.id)
+    Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,7 +56,7 @@ async fn rollback_lists_crossed_migrations_and_runs_none() -> Result<()> {
         ids.iter().map(|id| output.contains(&format!("bin/migrate of {}", &id[..12]))).collect::<Vec<_>>()
     };
     assert_eq!(names(&output), [false, true, true], "{output}");
-    assert_eq!(fixture.history_at(0).await?.len(), 3, "a dry run changes nothing");
+    assert_eq!(fixture.history_at(0).await?.len(), 3, "a dry run should change nothing");
     let output = run_ok(&fixture, &[0], "rollback --to 2222abc --wait").await?;
     assert_eq!(names(&output), [false, false, true], "{output}");
     assert!(!output.contains("migrating"), "{output}");
@@ -70,7 +70,8 @@ async fn rollback_from_an_inactive_release_is_a_no_op() -> Result<()> {
     let bad = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;
     assert_eq!(run_cli(&fixture, &[0], &format!("push {bad} --git-rev 4444abcdef --wait")).await?.0, 1);
     for from in ["4444abcdef", &bad] {
-        expect_exit(&fixture, &[], 0, &format!("rollback --from {from} --wait"), (0, "nothing to do")).await?;
+        expect_exit(&fixture, &[], 0, &format!("rollback --from {from} --wait"), (0, "nothing to do"))
+            .await?;
     }
     expect_exit(&fixture, &[], 0, "rollback --dry-run", (0, "already rolled back")).await?;
     expect_exit(&fixture, &[], 0, "rollback --from 5555", (5, "no release")).await?;

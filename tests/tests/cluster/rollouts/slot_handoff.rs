@@ -54,6 +54,6 @@ async fn dead_leader_is_not_granted_a_slot() -> Result<()> {
     fixture.fleet.start(leader)?;
     let include = v1::HostRequest { service: SERVICE.into(), host: dead, by: tests::by("it has a new one") };
     client(fixture.fleet.agents[witness].address).await?.include_host(include).await?;
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use api::v1::{self, reachability_client::ReachabilityClient};
 use demo::{programs::Released, trust};
 use serde_json::Value;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit};
+use tests::{AgentCommand, TestFleet, expect_exit, run_ok};
 
 const SYSTEM: &str = "[system]\nkind = 'script'\n";
 
@@ -110,9 +110,9 @@ async fn system_and_service_commands_stay_separate() -> Result<()> {
     Ok(())
 }
 
-tests::for_each_release!(below level 3: an_older_command_line_does_not_see_the_system);
+tests::for_each_release!(below level 3: older_cli_does_not_list_the_system);
 
-async fn an_older_command_line_does_not_see_the_system(released: Released) -> Result<()> {
+async fn older_cli_does_not_list_the_system(released: Released) -> Result<()> {
     let fixture = started(TestFleet::plaintext(1).await?).await?;
     let push = format!("system push {} --wait", release(&fixture)?);
     expect_exit(&fixture, &[], 0, &push, (3, "h1 refuses this system")).await?;
@@ -146,7 +146,8 @@ async fn witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
     assert_eq!(witness.call_back(request.clone()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
     let request = v1::CallBackRequest { address: fixture.fleet.agents[1].address.to_string(), ..request };
     let answer =
-        tests::poll_until("the witness knows h2", async || witness.call_back(request.clone()).await.ok()).await?;
+        tests::poll_until("the witness knows h2", async || witness.call_back(request.clone()).await.ok())
+            .await?;
     assert!(answer.get_ref().failure().contains("has not asked"), "{answer:?}");
     assert!(bystander.accept().is_err(), "the witness connected to it");
     Ok(())

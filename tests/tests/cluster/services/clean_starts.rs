@@ -21,7 +21,8 @@ fi"#;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn stop_signal_reaches_only_main_process_under_nohup() -> Result<()> {
-    let mut fixture = TestFleet::with_service_config(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n").await?;
+    let mut fixture =
+        TestFleet::with_service_config(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n").await?;
     fixture.fleet.agents[0].wrapper = NOHUP_WRAPPER.map(String::from).to_vec();
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;

@@ -8,7 +8,7 @@ use demo::{
     fleet::SERVICE_PORT,
     releases::{Bad, Recipe},
 };
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, policy};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, policy};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -44,7 +44,7 @@ async fn connections_during_restart_reach_the_next_process() -> Result<()> {
         }
         fs::write(gate, "")?;
         assert_eq!(watch.ended().await?.exit_code == 0, bad.is_none());
-        let good = good.get_or_insert(push.release.context("a release")?.id);
+        let good = good.get_or_insert(push.release.context("missing release")?.id);
         for mut client in clients {
             let mut answer = String::new();
             timeout(WAIT_TIMEOUT, client.read_to_string(&mut answer)).await??;

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 use anyhow::{Context, Result};
 use demo::{reaper, releases::Recipe};
 use rustix::process::{Pid, Signal};
-use tests::{WAIT_TIMEOUT, TestFleet, answer, as_pid_1, keeper_of, service_pid, signal, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, answer, as_pid_1, keeper_of, poll_until, service_pid, signal};
 
 /// One host that starts under `init`, if this machine allows that.
 async fn container(service: &str) -> Result<Option<TestFleet>> {
@@ -25,7 +25,7 @@ fn child(parent: Pid, subcommand: &str) -> Result<Pid> {
     let matches = |pid: &Pid| {
         has(*pid, "status", format!("PPid:\t{parent}\n")) && has(*pid, "cmdline", format!("\0{subcommand}\0"))
     };
-    reaper::descendants().into_iter().find(matches).with_context(|| format!("a process for `{subcommand}`"))
+    reaper::descendants().into_iter().find(matches).with_context(|| format!("missing process for `{subcommand}`"))
 }
 
 /// Returns the pid of `init`, as seen from outside its namespace.
@@ -62,7 +62,8 @@ async fn init_restarts_the_agent_and_reaps_orphans() -> Result<()> {
     signal(child(init, "run")?, Signal::KILL)?;
     logs(&fixture, "(exit status: 64); restarting it in 500ms").await?;
     signal(keeper, Signal::KILL)?;
-    poll_until("the orphaned keeper is reaped", async || fs::metadata(format!("/proc/{keeper}")).err()).await?;
+    poll_until("the orphaned keeper is reaped", async || fs::metadata(format!("/proc/{keeper}")).err())
+        .await?;
     answer(host.address.ip()).await?;
 
     fs::write(&host.config, config)?;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use api::v1::{self, HostPhase};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use localbalancer::TargetState;
-use tests::{WAIT_TIMEOUT, TestFleet, answer_at, phase_of, policy, service_pids, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, answer_at, phase_of, policy, poll_until, service_pids};
 
 /// A fleet whose hosts have two instances each, that serves release 1.
 async fn with_two_instances(hosts: usize) -> Result<TestFleet> {
@@ -45,9 +45,9 @@ async fn kill_holder_during(phase: HostPhase, recipe: Recipe) -> Result<()> {
 /// Whether the holder was still in `phase`.
 async fn try_kill_holder(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
     let mut fixture = with_two_instances(3).await?;
-    assert_eq!(in_service(&fixture), 6, "every instance is a target of its own");
+    assert_eq!(in_service(&fixture), 6, "each instance should be a separate target");
     let load = fixture.load()?;
-    fixture.balancer.as_ref().context("a balancer")?.reset_counters("web");
+    fixture.balancer.as_ref().context("missing balancer")?.reset_counters("web");
     let source = fixture.release(recipe)?;
     let push = fixture.push(&source, policy()).await?;
     let mut watch = fixture.watch(&push);
@@ -64,16 +64,16 @@ async fn try_kill_holder(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
 
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}{}", watch.seen());
-    let release = push.release.context("a release")?.id;
+    let release = push.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()), "{}", watch.seen());
-    assert_eq!(fixture.migrations_of("release-2"), 1, "only the first instance migrates");
+    assert_eq!(fixture.migrations_of("release-2"), 1, "only the first instance should migrate");
     for number in 0..3 {
         assert_eq!(responses(&fixture, number).await?, [release.clone(), release.clone()]);
         assert_eq!(service_pids(&fixture.fleet.agents[number]).len(), 2);
     }
-    let counters = fixture.balancer.as_ref().context("a balancer")?.counters("web");
+    let counters = fixture.balancer.as_ref().context("missing balancer")?.counters("web");
     assert_eq!((counters.in_service_min, in_service(&fixture)), (4, 6), "one host at a time: {counters:?}");
     if phase == HostPhase::Probing {
         assert_eq!(before.len(), 2, "both were started before the agent died");
@@ -91,11 +91,8 @@ async fn rollout_survives_agent_kill_while_probing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn rollout_survives_agent_kill_while_starting() -> Result<()> {
-    kill_holder_during(
-        HostPhase::Starting,
-        Recipe { padding_bytes: 64 << 20, ..Recipe::good("release-2") },
-    )
-    .await
+    kill_holder_during(HostPhase::Starting, Recipe { padding_bytes: 64 << 20, ..Recipe::good("release-2") })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +115,7 @@ async fn instance_count_applies_at_the_next_deployment() -> Result<()> {
         fixture.fleet.wait_for("the agent is back", WAIT_TIMEOUT, settled).await?;
     }
     let first = fixture.push(&fixture.release(&Recipe::good("release-1"))?, policy()).await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     assert_eq!(service_pids(&fixture.fleet.agents[0]), before, "the instances should keep running");
     assert_eq!((service_pids(&fixture.fleet.agents[1]).len(), in_service(&fixture)), (2, 4));
@@ -126,8 +123,9 @@ async fn instance_count_applies_at_the_next_deployment() -> Result<()> {
     let push = fixture.push(&fixture.release(&Recipe::good("release-2"))?, policy()).await?;
     let ended = fixture.watch(&push).ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}");
-    fixture.all_on(&push.release.context("a release")?.id).await?;
-    let processes = |fixture: &TestFleet| [0, 1].map(|number| service_pids(&fixture.fleet.agents[number]).len());
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
+    let processes =
+        |fixture: &TestFleet| [0, 1].map(|number| service_pids(&fixture.fleet.agents[number]).len());
     assert_eq!((processes(&fixture), in_service(&fixture)), ([1, 3], 4));
     let totals = load.stop().await;
     assert_eq!((totals.failed, &totals.reasons), (0, &Default::default()));
@@ -139,13 +137,13 @@ async fn crashed_instance_restarts_alone_and_is_reported() -> Result<()> {
     let mut fixture = with_two_instances(2).await?;
     let before = service_pids(&fixture.fleet.agents[0]);
     let victim = before[1];
-    let pid = rustix::process::Pid::from_raw(victim.cast_signed()).context("a process")?;
+    let pid = rustix::process::Pid::from_raw(victim.cast_signed()).context("missing process")?;
     tests::signal(pid, rustix::process::Signal::KILL)?;
     let again = poll_until("two instances run again", async || {
         let now = service_pids(&fixture.fleet.agents[0]);
         (now.len() == 2 && !now.contains(&victim)).then_some(now)
     });
-    assert!(again.await?.contains(&before[0]), "the other one was left alone");
+    assert!(again.await?.contains(&before[0]), "the other instance should not restart");
     let was_out = async || {
         let events = fixture.events_at(1).await.ok()?;
         let out = |event: &v1::Event| event.host.as_deref() == Some("h1") && event.text.contains("signal 9");
@@ -167,8 +165,9 @@ async fn reboot_deregisters_removed_instances() -> Result<()> {
     let config = &fixture.fleet.agents[0].config;
     fs::write(config, fs::read_to_string(config)?.replace("instances = 2", "instances = 1"))?;
     fixture.reboot(0)?;
-    let targets =
-        |fixture: &TestFleet| fixture.balancer.as_ref().map(|balancer| balancer.targets("web")).unwrap_or_default();
+    let targets = |fixture: &TestFleet| {
+        fixture.balancer.as_ref().map(|balancer| balancer.targets("web")).unwrap_or_default()
+    };
     let three = async || {
         let all = targets(&fixture);
         let all_in_service = all.iter().all(|target| target.state == TargetState::InService);

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs};
 
 use anyhow::{Context, Result};
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
-use tests::{AgentCommand, TestFleet, answer_at, run_ok, policy, wait_for_output, service_pids, poll_until};
+use tests::{AgentCommand, TestFleet, answer_at, policy, poll_until, run_ok, service_pids, wait_for_output};
 
 const KEYS: &str = "instances = 3\ninstances_at_once = 1\n";
 
@@ -16,7 +16,10 @@ fn with_second(name: &str, commands: &str) -> Recipe {
 
 /// A release whose instance 1 starts only once the file `gate` exists.
 fn gated(fixture: &TestFleet, name: &str) -> Recipe {
-    with_second(name, &format!("until [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join("gate").display()))
+    with_second(
+        name,
+        &format!("until [ -e '{}' ]; do sleep 0.05; done", fixture.dir().join("gate").display()),
+    )
 }
 
 /// Starts the host with release 1, whose instance 1 exits while the file `broken` exists. Returns the release's id.
@@ -24,25 +27,25 @@ async fn serve(fixture: &mut TestFleet) -> Result<String> {
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     let breaks = format!("[ ! -e '{}' ] || exit 3", fixture.dir().join("broken").display());
-    Ok(fixture.serve(&with_second("release-1", &breaks)).await?.release.context("a release")?.id)
+    Ok(fixture.serve(&with_second("release-1", &breaks)).await?.release.context("missing release")?.id)
 }
 
 async fn behind_a_balancer() -> Result<(TestFleet, String)> {
     let mut fixture = TestFleet::with_service_config(1, KEYS).await?;
     let release = serve(&mut fixture).await?;
-    fixture.balancer.as_ref().context("a balancer")?.reset_counters("web");
+    fixture.balancer.as_ref().context("missing balancer")?.reset_counters("web");
     Ok((fixture, release))
 }
 
 fn fewest_in_service(fixture: &TestFleet) -> Result<u32> {
-    Ok(fixture.balancer.as_ref().context("a balancer")?.counters("web").in_service_min)
+    Ok(fixture.balancer.as_ref().context("missing balancer")?.counters("web").in_service_min)
 }
 
 async fn answer(fixture: &TestFleet, instance: u16) -> Result<String> {
     answer_at(fixture.fleet.agents[0].address.ip(), SERVICE_PORT + instance).await
 }
 
-async fn all_answer(fixture: &TestFleet, release: &str) -> Result<()> {
+async fn assert_all_serve(fixture: &TestFleet, release: &str) -> Result<()> {
     for instance in 0..3 {
         assert_eq!(answer(fixture, instance).await?, release, "instance {instance}");
     }
@@ -58,13 +61,13 @@ fn pids(fixture: &TestFleet) -> BTreeSet<u32> {
 async fn two_instances_serve_through_every_operation() -> Result<()> {
     let (fixture, first) = behind_a_balancer().await?;
     let load = fixture.load()?;
-    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("a release")?.id;
-    all_answer(&fixture, &second).await?;
+    let second = fixture.serve(&Recipe::good("release-2")).await?.release.context("missing release")?.id;
+    assert_all_serve(&fixture, &second).await?;
     let before = pids(&fixture);
     run_ok(&fixture, &[0], "restart --wait").await?;
     assert!(pids(&fixture).is_disjoint(&before));
     run_ok(&fixture, &[0], "rollback --wait").await?;
-    all_answer(&fixture, &first).await?;
+    assert_all_serve(&fixture, &first).await?;
 
     let before = pids(&fixture);
     let bad = fixture.release(&with_second("release-3", "echo no database; exit 3"))?;
@@ -73,7 +76,7 @@ async fn two_instances_serve_through_every_operation() -> Result<()> {
     assert_eq!(ended.exit_code, 1, "{ended:#?}");
     let events = format!("{:?}", fixture.events_at(0).await?);
     assert!(events.contains("instance 1: exited with code 3") && events.contains("no database"), "{events}");
-    all_answer(&fixture, &first).await?;
+    assert_all_serve(&fixture, &first).await?;
     assert_eq!(pids(&fixture).intersection(&before).count(), 1, "the third instance was not restarted");
 
     let totals = load.stop().await;
@@ -92,9 +95,11 @@ async fn failed_rollback_leaves_two_instances_serving() -> Result<()> {
     assert_eq!(ended.exit_code, 2, "{ended:#?}");
 
     fs::remove_file(fixture.dir().join("broken"))?;
-    poll_until("instance 0 is rolled back", async || answer(&fixture, 0).await.ok().filter(|it| *it == first))
-        .await?;
-    all_answer(&fixture, &first).await?;
+    poll_until("instance 0 is rolled back", async || {
+        answer(&fixture, 0).await.ok().filter(|it| *it == first)
+    })
+    .await?;
+    assert_all_serve(&fixture, &first).await?;
     let totals = load.stop().await;
     assert_eq!((totals.failed, fewest_in_service(&fixture)?), (0, 2), "{:?}", totals.reasons);
     Ok(())
@@ -105,7 +110,7 @@ async fn killed_agent_resumes_at_the_same_instance() -> Result<()> {
     let (mut fixture, first) = behind_a_balancer().await?;
     let load = fixture.load()?;
     let push = fixture.push(&fixture.release(&gated(&fixture, "release-2"))?, policy()).await?;
-    let second = push.release.clone().context("a release")?.id;
+    let second = push.release.clone().context("missing release")?.id;
     wait_for_output(&fixture, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!([answer(&fixture, 0).await?, answer(&fixture, 2).await?], [second.clone(), first]);
     fixture.fleet.kill(0)?;
@@ -115,7 +120,7 @@ async fn killed_agent_resumes_at_the_same_instance() -> Result<()> {
     fixture.fleet.start(0)?;
 
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    all_answer(&fixture, &second).await?;
+    assert_all_serve(&fixture, &second).await?;
     assert_eq!(pids(&fixture).intersection(&before).count(), 2, "only the third instance was restarted");
     let totals = load.stop().await;
     assert_eq!((totals.failed, fewest_in_service(&fixture)?), (0, 2), "{:?}", totals.reasons);
@@ -132,7 +137,7 @@ async fn reboot_mid_update_updates_all_instances() -> Result<()> {
     fs::write(fixture.dir().join("gate"), "")?;
     fixture.fleet.start(0)?;
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    all_answer(&fixture, &push.release.context("a release")?.id).await
+    assert_all_serve(&fixture, &push.release.context("missing release")?.id).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,14 +148,14 @@ async fn held_sockets_update_in_turn_without_a_balancer() -> Result<()> {
     daemon.replace("[service.web]", &format!("[service.web]\nsocket = 'held'\nready = 'notify'\n{KEYS}"))?;
     let first = serve(&mut fixture).await?;
     let push = fixture.push(&fixture.release(&gated(&fixture, "release-2"))?, policy()).await?;
-    let second = push.release.clone().context("a release")?.id;
+    let second = push.release.clone().context("missing release")?.id;
     wait_for_output(&fixture, "status", "the probe is failing on instance 1 (2 of 3)").await?;
     assert_eq!([answer(&fixture, 0).await?, answer(&fixture, 2).await?], [second.clone(), first]);
     let waiting = tokio::net::TcpStream::connect((fixture.fleet.agents[0].address.ip(), SERVICE_PORT + 1));
-    drop(waiting.await.context("the socket of instance 1 stays open")?);
+    drop(waiting.await.context("socket of instance 1 should stay open")?);
     fs::write(fixture.dir().join("gate"), "")?;
     assert_eq!(fixture.watch(&push).ended().await?.exit_code, 0);
-    all_answer(&fixture, &second).await?;
+    assert_all_serve(&fixture, &second).await?;
 
     daemon.replace("instances = 3", "instances = 2")?;
     run_ok(&fixture, &[0], "restart --wait").await?;

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
-use tests::{WAIT_TIMEOUT, TestFleet, answer, host, policy};
+use tests::{TestFleet, WAIT_TIMEOUT, answer, host, policy};
 
 /// Pushes a release that fails on its canary, and returns the reason.
 async fn reason(fixture: &TestFleet, recipe: &Recipe) -> Result<String> {
@@ -13,7 +13,7 @@ async fn reason(fixture: &TestFleet, recipe: &Recipe) -> Result<String> {
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 1, "{ended:#?}");
     let failed = watch.events.iter().find(|event| event.kind == "host_failed");
-    Ok(failed.with_context(|| format!("a host failed:{}", watch.seen()))?.text.clone())
+    Ok(failed.with_context(|| format!("no host failed:{}", watch.seen()))?.text.clone())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,7 +62,7 @@ async fn rollout_waits_for_a_port_that_opens_late() -> Result<()> {
     assert!(waits_for.starts_with("the probe to pass, up to "), "{waits_for}");
     let ended = watch.ended().await?;
     assert_eq!(ended.exit_code, 0, "{ended:#?}{}", watch.seen());
-    fixture.all_on(&push.release.context("a release")?.id).await?;
+    fixture.all_on(&push.release.context("missing release")?.id).await?;
     Ok(())
 }
 
@@ -71,7 +71,8 @@ async fn rollout_waits_for_a_port_that_opens_late() -> Result<()> {
 async fn port_closed_during_soak_rolls_back() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(2).await?;
     let closes = Recipe { first: "export DEMO_CLOSE_MS=4000".into(), ..Recipe::good("release-2") };
-    let push = fixture.push(&fixture.release(&closes)?, v1::Policy { soak_ms: Some(20_000), ..policy() }).await?;
+    let push =
+        fixture.push(&fixture.release(&closes)?, v1::Policy { soak_ms: Some(20_000), ..policy() }).await?;
     let mut watch = fixture.watch(&push);
     let ended = watch.ended().await?;
     assert_eq!(
@@ -80,10 +81,10 @@ async fn port_closed_during_soak_rolls_back() -> Result<()> {
         "{ended:#?}{}",
         watch.seen()
     );
-    let failed = watch.events.iter().find(|event| event.kind == "host_failed").context("a host failed")?;
+    let failed = watch.events.iter().find(|event| event.kind == "host_failed").context("missing host failed")?;
     let reasons = ["the probe failed again after it had passed", "left service while soaking"];
     assert!(reasons.iter().any(|reason| failed.text.contains(reason)), "{failed:#?}");
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     assert_eq!(fixture.answers().await?, [release.clone(), release]);
     // The release is quarantined, so another push is refused.
@@ -97,7 +98,7 @@ async fn port_closed_during_soak_rolls_back() -> Result<()> {
 async fn port_closed_after_rollout_is_reported_unhealthy() -> Result<()> {
     let closes = Recipe { first: "export DEMO_CLOSE_MS=12000".into(), ..Recipe::good("release-1") };
     let (mut fixture, first) = TestFleet::serving_recipe(1, &closes).await?;
-    let release = first.release.context("a release")?.id;
+    let release = first.release.context("missing release")?.id;
     fixture.all_on(&release).await?;
     let ip = fixture.fleet.agents[0].address.ip();
     let before = fixture.pids().await?;
@@ -106,7 +107,8 @@ async fn port_closed_after_rollout_is_reported_unhealthy() -> Result<()> {
             host(status, "h1").is_some_and(|host| host.availability == i32::from(v1::Availability::Out));
         out && probed(status).is_some_and(|(passed, why)| !passed && why.contains("connection refused"))
     };
-    let status = fixture.fleet.wait_for("status reports the host as unhealthy", WAIT_TIMEOUT, is_unhealthy).await?;
+    let status =
+        fixture.fleet.wait_for("status reports the host as unhealthy", WAIT_TIMEOUT, is_unhealthy).await?;
     let trouble = host(&status, "h1").map(|host| host.trouble.clone()).unwrap_or_default();
     assert!(trouble.contains("connection refused"), "{trouble}");
     assert!(answer(ip).await.is_err(), "the port should be closed");

@@ -5,15 +5,15 @@ pub(crate) mod shutdown;
 use std::fs;
 
 use anyhow::{Context, Result};
-use tests::{Disk, TestFleet, answer, wait_for_output, web, with_own_mounts, poll_until};
+use tests::{Disk, TestFleet, answer, poll_until, wait_for_output, web, with_own_mounts};
 
 async fn completed(fixture: &TestFleet) -> Result<String> {
     let status = fixture.fleet.status().await?;
-    Ok(web(&status).and_then(|web| web.completed.clone()).context("a completed release")?.id)
+    Ok(web(&status).and_then(|web| web.completed.clone()).context("missing completed release")?.id)
 }
 
 async fn serves_without_agent(fixture: &mut TestFleet, number: usize, release: &str) -> Result<()> {
-    let ended = poll_until("the agent ends", async || fixture.fleet.take_ended(number)).await?;
+    let ended = poll_until("the agent exits", async || fixture.fleet.take_ended(number)).await?;
     assert_eq!(ended.code(), Some(1));
     let ip = fixture.fleet.agents[number].address.ip();
     assert_eq!(poll_until("the service answers", async || answer(ip).await.ok()).await?, release);

@@ -5,7 +5,10 @@ use std::fs;
 use anyhow::Result;
 use demo::{fleet::SERVICE_PORT, releases::Recipe};
 use rustix::process::Signal;
-use tests::{AgentCommand, TestFleet, answer_at, run_ok, expect_exit, wait_for_output, service_pid, run_cli, poll_until};
+use tests::{
+    AgentCommand, TestFleet, answer_at, expect_exit, poll_until, run_cli, run_ok, service_pid,
+    wait_for_output,
+};
 
 /// One host, whose service writes some of its variables to the file `seen`.
 async fn serving() -> Result<(TestFleet, AgentCommand)> {
@@ -17,9 +20,10 @@ async fn serving() -> Result<(TestFleet, AgentCommand)> {
     Ok((fixture, daemon))
 }
 
-async fn wait_until_status_lacks(fixture: &TestFleet, words: &str) -> Result<()> {
-    let is_gone = async || run_cli(fixture, &[0], "status").await.ok().filter(|(_, output)| !output.contains(words));
-    poll_until(&format!("the status is without {words:?}"), is_gone).await.map(drop)
+async fn wait_until_status_lacks(fixture: &TestFleet, needle: &str) -> Result<()> {
+    let is_gone =
+        async || run_cli(fixture, &[0], "status").await.ok().filter(|(_, output)| !output.contains(needle));
+    poll_until(&format!("the status is without {needle:?}"), is_gone).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -30,11 +34,16 @@ async fn restart_applies_pending_environment_and_port() -> Result<()> {
     let pid = service_pid(agent)?;
     daemon.replace("environment = {", "environment = { GREETING = 'bonjour',")?;
     daemon.replace(&format!("port = {SERVICE_PORT}"), "port = 8150")?;
-    wait_for_output(&fixture, "status", "applies new settings of web at its next change: environment.GREETING, port")
-        .await?;
+    wait_for_output(
+        &fixture,
+        "status",
+        "applies new settings of web at its next change: environment.GREETING, port",
+    )
+    .await?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    poll_until("the agent has reloaded", async || fs::read_to_string(&agent.log).ok()?.find("was reloaded")).await?;
-    assert_eq!(service_pid(agent)?, pid, "a reload restarts nothing");
+    poll_until("the agent has reloaded", async || fs::read_to_string(&agent.log).ok()?.find("was reloaded"))
+        .await?;
+    assert_eq!(service_pid(agent)?, pid, "a reload should restart nothing");
     run_ok(&fixture, &[0], "restart --wait").await?;
     assert_eq!(fs::read_to_string(fixture.dir().join("seen"))?, "web bonjour\n");
     answer_at(agent.address.ip(), 8150).await?;
@@ -42,7 +51,11 @@ async fn restart_applies_pending_environment_and_port() -> Result<()> {
 
     daemon.replace("bonjour", "hello")?;
     run_ok(&fixture, &[0], "restart --wait").await?;
-    assert_eq!(fs::read_to_string(fixture.dir().join("seen"))?, "web hello\n", "a restart should need no reload");
+    assert_eq!(
+        fs::read_to_string(fixture.dir().join("seen"))?,
+        "web hello\n",
+        "a restart should need no reload"
+    );
     Ok(())
 }
 
@@ -125,7 +138,8 @@ async fn github_entry_without_repository_gets_a_warning() -> Result<()> {
                  oidc.claims = { actor_id = '456' }\n[service.web]";
     daemon.replace("[service.web]", entry)?;
     fixture.fleet.signal(0, Signal::HUP)?;
-    wait_for_output(&fixture, "status", "h1: may accept tokens from other people's GitHub repositories").await?;
+    wait_for_output(&fixture, "status", "h1: may accept tokens from other people's GitHub repositories")
+        .await?;
     run_ok(&fixture, &[0], "status").await?;
     daemon.replace("actor_id", "repository_id = '123', actor_id")?;
     fixture.fleet.signal(0, Signal::HUP)?;

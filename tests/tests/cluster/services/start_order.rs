@@ -8,7 +8,7 @@ use demo::{
     fleet::{SERVICE, SERVICE_PORT},
     releases::Recipe,
 };
-use tests::{WAIT_TIMEOUT, TestFleet, answer, answer_at, by, client, host, policy, service_pids, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, answer, answer_at, by, client, host, policy, poll_until, service_pids};
 
 const DB_PORT: u16 = SERVICE_PORT + 10;
 

@@ -18,7 +18,7 @@ const GATES: &str = "gate = [
 /// Runs the first command that a section offers.
 async fn follow(fixture: &TestFleet, browser: &Browser, section: &str, options: &str) -> Result<()> {
     let command = browser.eval(&format!("$('{section} .command code').textContent")).await?;
-    paste(fixture, &format!("{} {options}", command.as_str().context("a command")?.replace("WHY", "urgent")))
+    paste(fixture, &format!("{} {options}", command.as_str().context("missing command")?.replace("WHY", "urgent")))
         .await
 }
 
@@ -32,7 +32,7 @@ async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
     fixture.fleet.formed().await?;
     fixture.serve(&Recipe::good("first")).await?;
     let tomorrow = humantime::format_rfc3339(SystemTime::now() + Duration::from_hours(24)).to_string();
-    let gates = GATES.replace("TOMORROW", tomorrow.split_once('T').context("a date")?.0);
+    let gates = GATES.replace("TOMORROW", tomorrow.split_once('T').context("missing date")?.0);
     fixture
         .set_policy(&format!(
             "{gates}\n[[alarm]]\nname = 'errors'\nurl = '{url}'\nlasting = '1s'\nthen = 'rollback'"
@@ -42,31 +42,31 @@ async fn page_commands_pass_gates_until_an_alarm_fires() -> Result<()> {
 
     let reason = format!("incident 4711 {MARKUP} `deployinator stop web`");
     assert!(fixture.fleet.cli().args(["freeze", "--reason", &reason]).output()?.status.success());
-    browser.shows("#freeze", &reason).await?;
+    browser.wait_for_text("#freeze", &reason).await?;
     browser.until("!$('main img') && $$('#freeze .command').length == 1").await?;
     browser.inspect("frozen").await?;
     browser.visit(&format!("{}services/web", page.url)).await?;
     run_ok(&fixture, &[0], &format!("push {} web", fixture.release(&Recipe::good("second"))?)).await?;
-    browser.shows("#attention-web", "frozen by").await?;
+    browser.wait_for_text("#attention-web", "frozen by").await?;
     follow(&fixture, &browser, "#freeze", "").await?;
 
-    browser.shows("h1", "web is waiting for its time window").await?;
-    browser.shows("[data-gate=holidays]", "00:00 Europe/Berlin").await?;
+    browser.wait_for_text("h1", "web is waiting for its time window").await?;
+    browser.wait_for_text("[data-gate=holidays]", "00:00 Europe/Berlin").await?;
     browser.inspect("window").await?;
     follow(&fixture, &browser, "#waits", "--yes").await?;
-    browser.shows("#attention-web", "review has 0 of 1").await?;
-    browser.shows("[data-gate=holidays]", "Overridden").await?;
-    browser.shows("[data-gate=errors]", "Quiet").await?;
-    browser.shows(".step.warn", "Other hosts").await?;
+    browser.wait_for_text("#attention-web", "review has 0 of 1").await?;
+    browser.wait_for_text("[data-gate=holidays]", "Overridden").await?;
+    browser.wait_for_text("[data-gate=errors]", "Quiet").await?;
+    browser.wait_for_text(".step.warn", "Other hosts").await?;
     browser.until("$('#phases .lane svg.bar:last-of-type').classList.contains('waiting')").await?;
     browser.until("!/fence|wave 0|availability/.test($('main').textContent)").await?;
     browser.inspect("approval").await?;
     follow(&fixture, &browser, "#attention-web", "").await?;
-    browser.shows(".step.warn", "Finish").await?;
+    browser.wait_for_text(".step.warn", "Finish").await?;
 
     alarm.fail(true);
-    browser.shows("#rollout", "Rolled back").await?;
-    browser.shows("[data-gate=errors]", "Fired").await?;
-    browser.shows("#gates", "Approved").await?;
+    browser.wait_for_text("#rollout", "Rolled back").await?;
+    browser.wait_for_text("[data-gate=errors]", "Fired").await?;
+    browser.wait_for_text("#gates", "Approved").await?;
     browser.inspect("alarm").await
 }

@@ -124,13 +124,13 @@ async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
     let (_agent, page, browser) = open("").await?;
-    browser.shows("#services tbody tr:first-child", "600 of 1000 hosts").await?;
+    browser.wait_for_text("#services tbody tr:first-child", "600 of 1000 hosts").await?;
     browser.inspect("large-overview").await?;
     browser.eval("$('[id=\"service-@system\"] a').click()").await?;
-    browser.shows("h1", "@system is healthy").await?;
+    browser.wait_for_text("h1", "@system is healthy").await?;
     browser.visit(&format!("{}services/web", page.url)).await?;
-    browser.shows("#hosts tbody tr:first-child", &name(917)).await?;
-    browser.shows("#timeline", "starts partway").await?;
+    browser.wait_for_text("#hosts tbody tr:first-child", &name(917)).await?;
+    browser.wait_for_text("#timeline", "starts partway").await?;
     browser.inspect("large-service").await?;
     browser.until("$$('#hosts tbody tr').length == 4 && $('html').scrollHeight < 3000").await?;
     browser.eval("$('#hosts .more a').click()").await?;
@@ -140,7 +140,7 @@ async fn thousand_hosts_fit_on_a_few_screens() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
     let (agent, _page, browser) = open("services/web").await?;
-    browser.shows("#timeline", "starts partway").await?;
+    browser.wait_for_text("#timeline", "starts partway").await?;
     browser.eval("(window.row = $('#hosts tbody tr:last-child')).querySelector('summary').focus()").await?;
     browser.press(&[ENTER]).await?;
     browser
@@ -153,7 +153,7 @@ async fn update_keeps_scroll_focus_selection_and_open_details() -> Result<()> {
     if let Some(Ok(status)) = &mut agent.script().status {
         status.services[0].hosts[300].silent_ms = Some(9_000);
     }
-    browser.shows("#hosts", "599 hosts").await?;
+    browser.wait_for_text("#hosts", "599 hosts").await?;
     assert_eq!(browser.eval(state).await?, expected);
     Ok(())
 }

@@ -7,7 +7,7 @@ use api::v1;
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tests::{TestFleet, run_ok, enable_metrics, policy, service_pid, signal};
+use tests::{TestFleet, enable_metrics, policy, run_ok, service_pid, signal};
 
 use super::server::{ELECTION_WINDOW, Prometheus};
 
@@ -59,7 +59,7 @@ async fn crash_loop_and_lost_majority_fire_alerts() -> Result<()> {
     let (mut fixture, prometheus) = monitored().await?;
     fs::write(fixture.dir().join("broken"), "")?;
     for agent in &fixture.fleet.agents {
-        signal(Pid::from_raw(service_pid(agent)?.try_into()?).context("a pid")?, Signal::KILL)?;
+        signal(Pid::from_raw(service_pid(agent)?.try_into()?).context("missing pid")?, Signal::KILL)?;
     }
     prometheus.wait_for("min(deployinator_service_restarts_total) >= 4").await?;
     let alerts = [

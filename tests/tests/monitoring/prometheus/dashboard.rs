@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use demo::releases::{Bad, Recipe};
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tests::{TestFleet, run_ok, enable_metrics, policy, service_pid, signal, poll_until};
+use tests::{TestFleet, enable_metrics, policy, poll_until, run_ok, service_pid, signal};
 
 use super::{DASHBOARD, server::Prometheus};
 
@@ -60,7 +60,7 @@ fn describe(panel: &Value, series: &Value) -> Option<String> {
 }
 
 /// Waits until a tile shows exactly one series, with this description.
-async fn shows(prometheus: &Prometheus, title: &str, expected: &str) -> Result<()> {
+async fn wait_for_tile(prometheus: &Prometheus, title: &str, expected: &str) -> Result<()> {
     let panel = panel(title)?;
     let mut last = Vec::new();
     let what = format!("{title} shows {expected}");
@@ -95,19 +95,19 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     let prometheus = Prometheus::start(&fixture, &targets).await?;
-    shows(&prometheus, "Services", "web: not deployed, text").await?;
+    wait_for_tile(&prometheus, "Services", "web: not deployed, text").await?;
     for title in [OUTCOME, "Running", "Duration of the last rollout", "Gates and alarms"] {
-        shows(&prometheus, title, "web: none, text").await?;
+        wait_for_tile(&prometheus, title, "web: none, text").await?;
     }
 
     for name in ["release-1", "release-2"] {
         fixture.serve(&Recipe { start_ms: 1_500, ..Recipe::good(name) }).await?;
     }
-    shows(&prometheus, "Services", "web: healthy, green").await?;
-    shows(&prometheus, OUTCOME, "web completed").await?;
+    wait_for_tile(&prometheus, "Services", "web: healthy, green").await?;
+    wait_for_tile(&prometheus, OUTCOME, "web completed").await?;
     let failing = fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-3") })?;
     fixture.push(&failing, policy()).await?;
-    shows(&prometheus, OUTCOME, "web rolled_back").await?;
+    wait_for_tile(&prometheus, OUTCOME, "web rolled_back").await?;
     let failed_probes = panel("Failed probes")?;
     let failed_probes = query(&failed_probes);
     prometheus
@@ -118,19 +118,19 @@ async fn panels_follow_a_service_through_its_rollouts() -> Result<()> {
 
     fixture.set_policy("[[gate]]\nname = 'review'\napprovals = 1").await?;
     run_ok(&fixture, &[0], "restart web").await?;
-    shows(&prometheus, "Gates and alarms", "web review: closed, orange").await?;
-    shows(&prometheus, "Running", "web staging").await?;
+    wait_for_tile(&prometheus, "Gates and alarms", "web review: closed, orange").await?;
+    wait_for_tile(&prometheus, "Running", "web staging").await?;
     let annotations = dashboard()?["annotations"]["list"].take();
     assert_eq!(items(&annotations).count(), 3);
     for annotation in items(&annotations) {
         // Grafana reads the value as a time in milliseconds.
-        let query = annotation["expr"].as_str().context("a query")?;
+        let query = annotation["expr"].as_str().context("missing query")?;
         prometheus.wait_for(&format!("abs(time() - ({query}) / 1000) < 600")).await?;
     }
 
-    let pid = Pid::from_raw(service_pid(&fixture.fleet.agents[0])?.try_into()?).context("a pid")?;
+    let pid = Pid::from_raw(service_pid(&fixture.fleet.agents[0])?.try_into()?).context("missing pid")?;
     signal(pid, Signal::STOP)?;
     prometheus.wait_for(&format!("{failed_probes} > 0")).await?;
-    shows(&prometheus, "Services", "web: down, red").await?;
+    wait_for_tile(&prometheus, "Services", "web: down, red").await?;
     signal(pid, Signal::CONT)
 }

@@ -5,7 +5,9 @@ use std::{fs, process::Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use demo::{load::Load, releases::Recipe};
 use rustix::process::Signal;
-use tests::{WAIT_TIMEOUT, TestFleet, code_block, code_blocks, run_ok, expect_exit, wait_for_output, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, code_block, code_blocks, expect_exit, poll_until, run_ok, wait_for_output,
+};
 use tokio::{process::Command, time::timeout};
 
 use super::server::Prometheus;
@@ -47,7 +49,7 @@ async fn serving() -> Result<(TestFleet, Prometheus, Load)> {
 async fn shell(fixture: &TestFleet, person: &str, script: &str, code: i32) -> Result<String> {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-ec", &format!("exec 2>&1\n{script}")]).current_dir(fixture.dir().join("pushed"));
-    shell.env_clear().env("PATH", fixture.agent_program().parent().context("a folder")?);
+    shell.env_clear().env("PATH", fixture.agent_program().parent().context("missing folder")?);
     shell.env("DEPLOYINATOR_AGENTS", fixture.fleet.addresses().join(","));
     shell.env("HOME", fixture.dir()).env("USER", person).envs(fixture.person(person)?);
     let output = timeout(2 * WAIT_TIMEOUT, shell.stdin(Stdio::null()).kill_on_drop(true).output()).await;
@@ -68,7 +70,7 @@ async fn bad_release_is_rolled_back_after_its_canary(fixture: &TestFleet) -> Res
     assert_eq!(fixture.answers().await?, before);
     assert!(load.stop().await.reasons.keys().any(|reason| reason.contains("500")));
 
-    let push = fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("a rollback")?;
+    let push = fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("missing rollback")?;
     let events = fixture.events_at(0).await?;
     assert_eq!(events.iter().filter(|it| it.rollout == Some(push) && it.kind == "granted").count(), 1);
     assert!(events.iter().all(|it| it.kind != "quarantined" && it.kind != "host_failed"));
@@ -92,7 +94,7 @@ async fn guide_policy_passes_good_and_reverts_bad_release() -> Result<()> {
 
     let held = shell(&fixture, "ci", push, 3).await?;
     let approve = approve.replace("r57", &format!("r{}", fixture.history_at(0).await?[0].id));
-    assert!(held.contains(approve.lines().next().context("a command")?));
+    assert!(held.contains(approve.lines().next().context("missing command")?));
     shell(&fixture, "bob", &approve, 0).await?;
     assert_eq!(load.snapshot().failed, 0);
 

@@ -10,7 +10,7 @@ use std::{
 use anyhow::Result;
 use demo::releases::{Bad, Recipe};
 use model::fleet::SUPPORTED_LEVEL;
-use tests::{AgentCommand, TestFleet, run_ok, enable_metrics, policy, wait_for_output, scrape};
+use tests::{AgentCommand, TestFleet, enable_metrics, policy, run_ok, scrape, wait_for_output};
 
 use super::{
     REFERENCE, RULES, dashboard,

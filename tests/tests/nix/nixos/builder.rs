@@ -45,7 +45,7 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     let path = fixture.fake("aws", &aws)?;
 
     let script =
-        secrets["script"].as_str().context("a script")?.replace("/run/deployinator-builder", text(&run));
+        secrets["script"].as_str().context("missing script")?.replace("/run/deployinator-builder", text(&run));
     stdout_of(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
     assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
     assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
@@ -76,7 +76,8 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     assert!(nix.path("cache").join(format!("{}.narinfo", hash(&other))).exists());
     assert!(!sent.exists(), "--no-channel wrote the channel");
 
-    for arguments in [&[link, "another"][..], &["--channel"], &["--channel", link], &["--channel", "jobs", link]]
+    for arguments in
+        [&[link, "another"][..], &["--channel"], &["--channel", link], &["--channel", "jobs", link]]
     {
         let refused = publish(arguments)?;
         assert_eq!(refused.status.code(), Some(64), "{refused:?}");
@@ -99,7 +100,10 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
     ] {
         assert!(unit.contains(expected), "{expected} is not in {unit}");
     }
-    assert_eq!(fixture.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?, json!(true));
+    assert_eq!(
+        fixture.evaluated(&module, "users.users.github-runner-deployinator.isSystemUser")?,
+        json!(true)
+    );
     let options = fixture.evaluated(&module, "nix.extraOptions")?;
     assert_eq!(options, "extra-experimental-features = nix-command flakes");
 
@@ -113,8 +117,8 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
 fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let template = fs::read_to_string(format!("{ROOT}/terraform/builder/userdata.sh.tftpl"))?;
-    let (_, rest) = template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("a file")?;
-    let (module, _) = rest.split_once("END_OF_FILE").context("the end of the file")?;
+    let (_, rest) = template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("missing file")?;
+    let (module, _) = rest.split_once("END_OF_FILE").context("missing end of the file")?;
     // Each variable stands for its own name.
     let module = module
         .replace("%{ if cli_source != null ~}", "")
@@ -128,6 +132,6 @@ fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
     let runner = fixture.evaluated(&module, RUNNER)?;
     assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
     assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
-    assert_eq!(runner["extraPackages"][1], text(&fixture.nix.path("programs")), "the CLI is on its PATH");
+    assert_eq!(runner["extraPackages"][1], text(&fixture.nix.path("programs")), "the CLI should be on the PATH");
     Ok(())
 }

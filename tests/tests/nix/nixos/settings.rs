@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use serde_json::json;
 
-use super::{NixosFixture, FILE, LISTEN, STORE, WEB, host};
+use super::{FILE, LISTEN, NixosFixture, STORE, WEB, host};
 use crate::test_nix::text;
 
 #[test]
@@ -26,7 +26,7 @@ fn secret_paths_are_refused_and_stay_out_of_the_store() -> Result<()> {
         ("notify.team.url_file", "notify.team.url_file = @;"),
         ("notify.team.secret_file", "notify.team.secret_file = @;"),
     ] {
-        fixture.refuses(&module(setting, text(&secret)), &[key, "in quotes"])?;
+        fixture.assert_refused(&module(setting, text(&secret)), &[key, "in quotes"])?;
         // A store path in quotes is the user's own choice.
         fixture.evaluated(&module(setting, "\"/nix/store/00000000000000000000000000000000-a\""), FILE)?;
     }
@@ -53,7 +53,7 @@ fn aws_settings_need_a_package_with_aws() -> Result<()> {
         with("service.web.channel.url = \"s3://releases/web/stable\";"),
         with("service.web.secrets.TOKEN = \"ssm:/web/token\";"),
     ] {
-        fixture.refuses(&module, &["AWS", "10-nixos.toml.drv"])?;
+        fixture.assert_refused(&module, &["AWS", "10-nixos.toml.drv"])?;
     }
     Ok(())
 }
@@ -86,7 +86,7 @@ fn metrics_and_their_firewall_port_are_opt_in() -> Result<()> {
         let written = fs::read_to_string(fixture.built(&module, FILE)?)?;
         assert_eq!(written.contains("metrics"), settings == on, "{written}");
     }
-    fixture.refuses(&module("", open), &["metrics port", "settings.metrics.listen"])
+    fixture.assert_refused(&module("", open), &["metrics port", "settings.metrics.listen"])
 }
 
 const AS_DEPLOY: &str = "systemd.services.deployinatord.serviceConfig.User = \"deploy\";";
@@ -124,7 +124,7 @@ fn agent_that_nix_trusts_by_its_group_may_choose_caches() -> Result<()> {
         "systemd.services.deployinatord.serviceConfig.Group = \"ops\";",
     ] {
         fixture.evaluated(&module("@ops", member), FILE)?;
-        fixture.refuses(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
+        fixture.assert_refused(&module("@wheel", member), &["Add deploy to nix.settings.trusted-users"])?;
     }
     fixture.evaluated(&module("*", ""), FILE)?;
     Ok(())

@@ -35,7 +35,7 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
     let outputs = ["url", "cluster", "agents", "tls", "region"]
         .map(|name| (name.to_owned(), json!({ "value": "shop" })));
     fs::write(file("outputs.json"), Value::Object(outputs.into_iter().collect()).to_string())?;
-    let expect = |status: Value, options: &[&str], code: i32, words: &str| -> Result<()> {
+    let expect = |status: Value, options: &[&str], code: i32, expected: &str| -> Result<()> {
         fs::write(file("status.json"), status.to_string())?;
         let output = Command::new(format!("{ROOT}/terraform/examples/nixos/smoke-test.sh"))
             .args(["--outputs", "outputs.json", "--good", "good", "--bad", "bad"])
@@ -44,7 +44,7 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
             .current_dir(file(""))
             .output()?;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        assert!(output.status.code() == Some(code) && text.contains(words), "{}: {text}", output.status);
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{}: {text}", output.status);
         Ok(())
     };
     let services = ["web", "worker"];
@@ -60,6 +60,10 @@ fn smoke_test_checks_the_fleet_and_its_deadline() -> Result<()> {
     assert!(!file("changes").exists());
 
     expect(status(&services, &hosts), &["--yes", "--deadline", "10"], 75, "the deadline of 10 s has passed")?;
-    assert_eq!(fs::read_to_string(file("changes"))?.lines().count(), 1, "the script continued after the first push");
+    assert_eq!(
+        fs::read_to_string(file("changes"))?.lines().count(),
+        1,
+        "the script continued after the first push"
+    );
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 use anyhow::{Context, Result};
 use tests::userdata;
 
-use super::{NixosFixture, LISTEN, STORE, WEB, host, stdout_of};
+use super::{LISTEN, NixosFixture, STORE, WEB, host, stdout_of};
 
 /// Records the calls that change something. A reboot kills its caller.
 const SYSTEMCTL: &str = r#"case $1 in
@@ -53,7 +53,7 @@ impl Host {
     fn switch(&self, system: &str) -> Result<i32> {
         let switched =
             self.command(&format!("{system}/bin/switch-to-configuration")).arg("switch").output()?;
-        switched.status.code().context("an exit code")
+        switched.status.code().context("missing exit code")
     }
 
     /// Makes this the running system, and runs the userdata as amazon-init does at each boot.
@@ -98,7 +98,10 @@ fn switch_restarts_the_agent_but_not_the_services() -> Result<()> {
         (&first, "daemon-reload\nstart multi-user.target\n"),
         (&first, "daemon-reload\nstart multi-user.target\n"),
         (&changed, "daemon-reload\nrestart deployinatord.service\nstart multi-user.target\n"),
-        (&host.fixture.system("{ }")?, "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n"),
+        (
+            &host.fixture.system("{ }")?,
+            "stop deployinatord.service\ndaemon-reload\nstart multi-user.target\n",
+        ),
     ] {
         assert_eq!((host.switch(system)?, host.calls().as_str()), (0, expected));
     }
@@ -117,7 +120,7 @@ fn units_find_their_programs_without_usr_bin() -> Result<()> {
     ] {
         let text =
             fs::read_to_string(format!("{system}/etc/systemd/system/{unit}.service.d/overrides.conf"))?;
-        let path = text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("a PATH")?;
+        let path = text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("missing PATH")?;
         let finds =
             |program: &str| path.split(':').any(|folder| PathBuf::from(folder).join(program).exists());
         for program in programs.split(' ') {

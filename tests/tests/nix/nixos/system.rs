@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{NixosFixture, FILE, LISTEN, ROOT, STORE, WEB, host};
+use super::{FILE, LISTEN, NixosFixture, ROOT, STORE, WEB, host};
 
 /// A host without services.
 pub(super) fn system_host(keys: &str, extra: &str) -> String {
@@ -57,7 +57,7 @@ fn manifest_names_the_program_with_the_pre_switch_checks() -> Result<()> {
     let host = system_host("", r#"system.preSwitchChecks.boot = ''test "$1 $2" = "/new boot"'';"#);
     let module = format!("{{ imports = [ {ROOT}/nixos/tests/pre-switch-checks.nix {host} ]; }}");
     let manifest = manifest(&fixture, &module)?;
-    let program = manifest["pre_switch_checks"].as_str().context("a path")?;
+    let program = manifest["pre_switch_checks"].as_str().context("missing path")?;
     for (action, passes) in [("boot", true), ("switch", false)] {
         assert_eq!(Command::new(program).args(["/new", action]).status()?.success(), passes, "{action}");
     }
@@ -100,7 +100,7 @@ fn settings_that_defeat_system_releases_are_refused() -> Result<()> {
         ("kind = \"script\";", "", "takes only NixOS systems"),
         ("channel.url = \"https://example.com/system\";", "", "set system.signatures"),
     ] {
-        fixture.refuses(&system_host(keys, extra), &[expected])?;
+        fixture.assert_refused(&system_host(keys, extra), &[expected])?;
     }
     Ok(())
 }

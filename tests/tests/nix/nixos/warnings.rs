@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 
 use super::{
-    NixosFixture, LISTEN, STORE, WEB, host,
+    LISTEN, NixosFixture, STORE, WEB, host,
     system::{manifest, system_host},
 };
 use crate::test_nix::text;
@@ -33,13 +33,13 @@ const OBSTACLES: &[(&str, &str)] = &[
 ];
 
 /// Checks that the module gives exactly one warning, with these words.
-fn warns(fixture: &NixosFixture, module: &str, expected: &str) -> Result<()> {
+fn assert_warns(fixture: &NixosFixture, module: &str, expected: &str) -> Result<()> {
     let warnings: Vec<String> = serde_json::from_value(fixture.evaluated(module, "warnings")?)?;
     assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{module}: {warnings:?}");
     Ok(())
 }
 
-fn is_silent(fixture: &NixosFixture, module: &str) -> Result<()> {
+fn assert_no_warning(fixture: &NixosFixture, module: &str) -> Result<()> {
     assert_eq!(fixture.evaluated(module, "warnings")?, json!([]), "{module}");
     Ok(())
 }
@@ -48,7 +48,7 @@ fn is_silent(fixture: &NixosFixture, module: &str) -> Result<()> {
 fn each_obstacle_to_a_trial_boot_gets_a_warning() -> Result<()> {
     let fixture = NixosFixture::new()?;
     for (options, expected) in OBSTACLES {
-        warns(&fixture, &system_host("", &format!("boot = {{ {options} }};")), expected)?;
+        assert_warns(&fixture, &system_host("", &format!("boot = {{ {options} }};")), expected)?;
     }
     Ok(())
 }
@@ -65,7 +65,7 @@ fn harmless_boot_options_get_no_warning() -> Result<()> {
         r#"loader = { systemd-boot.enable = true; grub.default = "saved"; };"#,
         r#"kernelParams = [ "panic=30" ];"#,
     ] {
-        is_silent(&fixture, &system_host("", &format!("boot = {{ {options} }};")))?;
+        assert_no_warning(&fixture, &system_host("", &format!("boot = {{ {options} }};")))?;
     }
     Ok(())
 }
@@ -82,7 +82,7 @@ fn manifest_lists_obstacles_with_warnings_off() -> Result<()> {
     for module in [&system_host("", grub), &unguarded] {
         assert_eq!(manifest(&fixture, module)?["trial_boot_obstacles"], expected);
     }
-    is_silent(&fixture, &unguarded)
+    assert_no_warning(&fixture, &unguarded)
 }
 
 #[test]
@@ -98,15 +98,15 @@ fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
         ("boot.kernelParams = lib.mkForce [ ];", "Keep panic=1"),
         ("boot.crashDump.enable = true;", "boot.crashDump.enable"),
     ] {
-        warns(&fixture, &format!("{{ lib, ... }}: {}", system_host("", extra)), expected)?;
-        is_silent(&fixture, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), extra)))?;
+        assert_warns(&fixture, &format!("{{ lib, ... }}: {}", system_host("", extra)), expected)?;
+        assert_no_warning(&fixture, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), extra)))?;
     }
     for (keys, mistake, remedy) in [
         ("", amazon, r#"services.deployinator.requiredFiles = [ "20-fleet.toml" ];"#),
         ("", sshd, r#"users.users.root.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAroot" ];"#),
         ("ssh = [ ];", sshd, ""),
     ] {
-        is_silent(&fixture, &system_host(keys, &[mistake, remedy].concat()))?;
+        assert_no_warning(&fixture, &system_host(keys, &[mistake, remedy].concat()))?;
     }
     Ok(())
 }
@@ -120,7 +120,7 @@ fn interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
         let setting = format!("service.web.environment_files = [ \"{file}\" ];");
         format!("{{ pkgs, ... }}: {}", host(&[LISTEN, STORE, WEB, &setting].concat(), ""))
     };
-    warns(&fixture, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
-    is_silent(&fixture, &module(text(&secret)))?;
-    is_silent(&fixture, &module("${pkgs.jq}/public.env"))
+    assert_warns(&fixture, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
+    assert_no_warning(&fixture, &module(text(&secret)))?;
+    assert_no_warning(&fixture, &module("${pkgs.jq}/public.env"))
 }

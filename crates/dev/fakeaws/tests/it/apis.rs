@@ -42,7 +42,7 @@ async fn tag_and_state_filters_apply_to_all_pages() {
             None => break,
         }
     }
-    assert_eq!((pages, found.as_slice()), (3, &prod[1..]), "pages are cut before filters are applied");
+    assert_eq!((pages, found.as_slice()), (3, &prod[1..]), "pagination should happen before filtering");
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn pages_can_be_short_and_later_calls_can_fail() {
         fixture.control.launch(&tagged([10, 0, 0, number], "a", "b")).await.unwrap();
     }
     let first = fixture.ec2("Action=DescribeInstances&MaxResults=1000").await;
-    let next = first.text("nextToken").expect("a next page").to_owned();
+    let next = first.text("nextToken").expect("missing next page").to_owned();
     assert_eq!(first.texts("instanceId").len(), 2);
     let second = fixture.ec2(&format!("Action=DescribeInstances&MaxResults=1000&NextToken={next}")).await;
     assert_eq!((second.texts("instanceId").len(), second.text("nextToken")), (1, None));
@@ -131,6 +131,6 @@ async fn unsigned_and_wrong_region_requests_are_rejected() {
         assert_eq!(raw.error(), (status, code), "{}", raw.body);
     }
     let calls = fixture.control.calls().await.unwrap();
-    let counted = calls.iter().find(|count| count.caller == "AKIDTEST").expect("a counted call");
+    let counted = calls.iter().find(|count| count.caller == "AKIDTEST").expect("missing counted call");
     assert_eq!((counted.action.as_str(), counted.calls), ("ec2:DescribeInstances", 1));
 }

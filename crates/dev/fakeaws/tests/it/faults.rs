@@ -114,17 +114,17 @@ async fn role_credentials_follow_mode_and_permissions() {
     let new = NewInstance { role: Some("host".to_owned()), ..NewInstance::default() };
     let id = fixture.control.launch(&new).await.unwrap().id;
     let key = async || fixture.credentials(&id).await;
-    let good = key().await.expect("good credentials");
+    let good = key().await.expect("missing valid credentials");
     let arn = format!("arn:aws:sts::123456789012:assumed-role/host/{id}");
     assert_eq!(fixture.identity(&good).await.text("Arn"), Some(arn.as_str()));
     fixture.control.set_credentials(Credentials::Expired).await.unwrap();
     assert_eq!(fixture.identity(&good).await.error(), (403, "ExpiredToken"));
-    let expired = key().await.expect("credentials that have expired");
+    let expired = key().await.expect("missing expired credentials");
     assert_eq!(fixture.identity(&expired).await.error(), (403, "ExpiredToken"));
     fixture.control.set_credentials(Credentials::Missing).await.unwrap();
     assert_eq!(key().await, None);
     fixture.control.set_credentials(Credentials::Valid).await.unwrap();
-    let own = key().await.expect("good credentials");
+    let own = key().await.expect("missing valid credentials");
     assert_eq!(fixture.identity(&own).await.status, 200);
     fixture.control.allow(Some(&["ec2:Describe*"])).await.unwrap();
     let signed = |key: &str| {

@@ -82,20 +82,20 @@ impl Fixture {
 
     /// Creates a group behind a new load balancer.
     pub(crate) async fn group(&self, name: &str, options: GroupOptions) -> (GroupView, ListenerView) {
-        let group = self.control.put_group(name, &options).await.expect("make a group");
+        let group = self.control.put_group(name, &options).await.expect("create a group");
         let balancer = NewBalancer { name: format!("lb-{name}"), ..NewBalancer::default() };
-        self.control.make_balancer(&balancer).await.expect("make a load balancer");
+        self.control.make_balancer(&balancer).await.expect("create a load balancer");
         let listener = NewListener { address: ([127, 0, 0, 1], 0).into(), group: name.to_owned() };
         let listener = self.control.listen(&balancer.name, &listener).await.expect("listen");
         (group, listener)
     }
 
     pub(crate) async fn ec2(&self, form: &str) -> RawResponse {
-        self.query(&format!("Version=2016-11-15&{form}")).await.expect("a response from EC2")
+        self.query(&format!("Version=2016-11-15&{form}")).await.expect("missing response from EC2")
     }
 
     pub(crate) async fn elb(&self, form: &str) -> RawResponse {
-        self.query(&format!("Version=2015-12-01&{form}")).await.expect("a response from ELBv2")
+        self.query(&format!("Version=2015-12-01&{form}")).await.expect("missing response from ELBv2")
     }
 
     pub(crate) async fn query(&self, form: &str) -> Result<RawResponse, String> {
@@ -108,7 +108,7 @@ impl Fixture {
         let url = self.server.metadata_url();
         let fetch = async |method, path: &str, header| {
             let path = format!("/{instance}/latest/{path}");
-            request(&url, method, &path, &[header], String::new()).await.expect("a response from the metadata")
+            request(&url, method, &path, &[header], String::new()).await.expect("missing metadata response")
         };
         let token = fetch("PUT", "api/token", ("x-aws-ec2-metadata-token-ttl-seconds", "60")).await.body;
         let path = "meta-data/iam/security-credentials/host";
@@ -133,13 +133,13 @@ impl Fixture {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        request.body("Action=GetCallerIdentity&Version=2011-06-15".into()).expect("a request")
+        request.body("Action=GetCallerIdentity&Version=2011-06-15".into()).expect("build the request")
     }
 
     /// Sends a request to the AWS APIs unchanged.
     pub(crate) async fn send(&self, request: Request<Bytes>) -> RawResponse {
         let url = self.server.api_url();
-        exchange(url.trim_start_matches("http://"), request).await.expect("an answer")
+        exchange(url.trim_start_matches("http://"), request).await.expect("missing response")
     }
 
     /// A target's state and reason, from `DescribeTargetHealth`.
@@ -182,7 +182,7 @@ pub(crate) async fn request(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    exchange(authority, request.body(Bytes::from(body)).expect("a request")).await
+    exchange(authority, request.body(Bytes::from(body)).expect("build the request")).await
 }
 
 async fn exchange(authority: &str, request: Request<Bytes>) -> Result<RawResponse, String> {
@@ -226,7 +226,7 @@ impl Service {
 
     pub(crate) async fn start_at(address: SocketAddr) -> Self {
         let listener = TcpListener::bind(address).await.expect("bind a service");
-        let address = listener.local_addr().expect("the address of a service");
+        let address = listener.local_addr().expect("missing address of a service");
         let health = Arc::new(AtomicU16::new(200));
         let slow_ms = Arc::new(AtomicU64::new(0));
         let requests = Arc::new(AtomicU64::new(0));
@@ -259,7 +259,7 @@ async fn respond(
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let mut response = Response::new(Full::new(Bytes::from(address.to_string())));
     match request.uri().path() {
-        "/healthz" => *response.status_mut() = health.try_into().expect("a status"),
+        "/healthz" => *response.status_mut() = health.try_into().expect("missing status"),
         "/slow" => tokio::time::sleep(Duration::from_millis(delay_ms)).await,
         "/upload" => {
             let length = request.into_body().collect().await.map_or(0, |body| body.to_bytes().len());

@@ -15,7 +15,7 @@ const INVALID: (u16, &str) = (403, "InvalidClientTokenId");
 async fn launch(fixture: &Fixture) -> (String, AccessKey) {
     let new = NewInstance { role: Some("host".to_owned()), ..NewInstance::default() };
     let id = fixture.control.launch(&new).await.unwrap().id;
-    let key = fixture.credentials(&id).await.expect("credentials of an instance");
+    let key = fixture.credentials(&id).await.expect("missing credentials of an instance");
     (id, key)
 }
 
@@ -110,7 +110,7 @@ async fn signature_protects_only_the_signed_parts() {
     let ours = [("x-cluster", "prod")];
     let good = signed(&fixture, &key, &ours);
     for _ in 0..2 {
-        assert_eq!(fixture.send(good.clone()).await.status, 200, "it can be sent again");
+        assert_eq!(fixture.send(good.clone()).await.status, 200, "the request should be replayable");
     }
     assert_eq!(fixture.send(with_header(good.clone(), "x-cluster", "staging")).await.error(), MISMATCH);
     assert_eq!(fixture.send(with_header(good.clone(), "host", "another")).await.error(), MISMATCH);
@@ -219,7 +219,7 @@ async fn wrong_region_or_service_is_rejected() {
 }
 
 #[tokio::test]
-async fn session_names_are_free_and_role_ids_per_account() {
+async fn session_names_are_arbitrary_and_role_ids_per_account() {
     let fixture = Fixture::new().await;
     let (id, own) = launch(&fixture).await;
     let own = fixture.identity(&own).await;
@@ -235,12 +235,12 @@ async fn session_names_are_free_and_role_ids_per_account() {
     let (arn, user) = identity(&raw);
     assert_eq!(arn, format!("arn:aws:sts::210987654321:assumed-role/host/{id}"));
     assert_eq!(raw.text("Account"), Some("210987654321"));
-    assert_ne!(user, identity(&own).1, "the role has another id");
+    assert_ne!(user, identity(&own).1, "the role id should change");
     let scope = format!("AWS4-HMAC-SHA256 Credential={}/20260101/{REGION}/ec2/aws4_request", foreign.id);
     let form = "Version=2016-11-15&Action=DescribeInstances".to_owned();
     let url = fixture.server.api_url();
     let raw = request(&url, "POST", "/", &[("authorization", &scope)], form).await.unwrap();
-    assert_eq!(raw.error(), (403, "UnauthorizedOperation"), "it sees nothing of this account");
+    assert_eq!(raw.error(), (403, "UnauthorizedOperation"), "another account should see no resources");
 
     let refused = fixture.control.make_key(&NewKey::session("ops/host", &id)).await.unwrap_err();
     assert!(format!("{refused:?}").contains("ValidationError"), "{refused:?}");

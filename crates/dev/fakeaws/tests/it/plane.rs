@@ -158,7 +158,7 @@ async fn nlb_connections_outlive_the_deregistration_delay() {
     assert_eq!(
         fixture.control.counters("web").await.unwrap().requests,
         1,
-        "requests of an NLB are connections"
+        "an NLB should count connections as requests"
     );
     service.kill();
     wait_for("the connection to close", async || {

@@ -48,7 +48,7 @@ async fn target_starts_initial_and_drains_for_the_full_delay() {
     let listed = async || fixture.elb(&format!("{DESCRIBE_HEALTH}&TargetGroupArn={}", group.arn)).await;
     assert_eq!(listed().await.texts("State"), ["draining"], "a draining target is listed");
     fixture.wait_for_state(&group, &id, port, "unused").await;
-    assert!(deregistered.elapsed() >= Duration::from_secs(1), "gone before its delay was over");
+    assert!(deregistered.elapsed() >= Duration::from_secs(1), "target removed before the deregistration delay elapsed");
     assert_eq!(states().await.1, "Target.NotRegistered");
     assert!(listed().await.texts("State").is_empty());
 }
@@ -207,7 +207,7 @@ async fn describe_calls_return_the_balancer_configuration() {
     let options = GroupOptions { deregistration_delay: Duration::from_millis(1500), port: 8080, ..quick() };
     let (group, listener) = fixture.group("web", options).await;
     let balancer = fixture.elb("Action=DescribeLoadBalancers&Names.member.1=lb-web").await;
-    let arn = balancer.text("LoadBalancerArn").expect("an ARN").to_owned();
+    let arn = balancer.text("LoadBalancerArn").expect("missing ARN").to_owned();
     assert_eq!(balancer.texts("ZoneName"), ["eu-central-1a", "eu-central-1b", "eu-central-1c"]);
     let listeners = fixture.elb(&format!("Action=DescribeListeners&LoadBalancerArn={arn}")).await;
     assert_eq!(listeners.text("ListenerArn"), Some(listener.arn.as_str()));

@@ -46,7 +46,7 @@ fn request_without_target_counts_as_failed() {
 }
 
 #[test]
-fn thresholds_count_checks_in_a_row() {
+fn thresholds_count_consecutive_checks() {
     let mut group = Group::new(GroupOptions::default());
     let epoch = group.register(target(1)).unwrap();
     let table = [
@@ -70,7 +70,7 @@ fn thresholds_count_checks_in_a_row() {
 }
 
 #[test]
-fn a_drain_lasts_until_the_last_request_has_ended() {
+fn drain_waits_for_the_last_request() {
     let mut group = group(&[1]);
     let first = group.pick().unwrap();
     let second = group.pick().unwrap();
@@ -109,14 +109,14 @@ fn stale_checks_and_timers_are_ignored() {
     let epoch = group.register(target(1)).unwrap();
     assert_eq!(state(&group, 1), TargetState::Initial);
     group.expire(old_delay);
-    assert_eq!(state(&group, 1), TargetState::Initial, "an ended drain's delay removed the target");
+    assert_eq!(state(&group, 1), TargetState::Initial, "a stale drain timer removed the target");
     assert!(group.should_check(epoch) && !group.should_check(old_delay));
     group.finish_request(pick.member, End::Completed);
     assert_eq!(state(&group, 1), TargetState::Initial);
 }
 
 #[test]
-fn removal_without_a_drain_cuts_at_once() {
+fn removal_without_drain_aborts_requests() {
     let mut group = group(&[1, 2]);
     let picks = [group.pick().unwrap(), group.pick().unwrap()];
     group.remove(&target(1));
@@ -126,7 +126,7 @@ fn removal_without_a_drain_cuts_at_once() {
 }
 
 #[test]
-fn the_minimum_in_service_is_kept_until_it_is_reset() {
+fn minimum_in_service_persists_until_reset() {
     let mut group = group(&[1, 2, 3]);
     group.deregister(&target(2));
     let epoch = group.register(target(2)).unwrap();
@@ -138,7 +138,7 @@ fn the_minimum_in_service_is_kept_until_it_is_reset() {
 }
 
 #[test]
-fn every_change_of_a_target_is_kept_with_its_time() {
+fn target_changes_are_recorded_with_timestamps() {
     use std::time::{Duration, SystemTime};
     let at = |seconds| SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     let mut group = group(&[1]);

@@ -48,8 +48,8 @@ impl Fixture for World {
 
     async fn end_request(&self, target: &Target) {
         self.backend(target).release_one();
-        let held = self.held.lock().unwrap().take().expect("a request was begun");
-        let seen = held.await.unwrap().expect("a request in flight survives a drain");
+        let held = self.held.lock().unwrap().take().expect("a request should be in flight");
+        let seen = held.await.unwrap().expect("an in-flight request should survive a drain");
         assert_eq!((seen.status.as_u16(), seen.text.as_str()), (200, target.host.as_str()));
     }
 
@@ -71,7 +71,7 @@ impl Fixture for World {
 }
 
 #[tokio::test]
-async fn the_client_obeys_the_contract() {
+async fn client_satisfies_the_balancer_contract() {
     let (server, client) = support::start(Duration::from_secs(30)).await;
     let backends = [Backend::start("h1").await, Backend::start("h2").await];
     let world = World { server, client, backends, held: Mutex::new(None) };

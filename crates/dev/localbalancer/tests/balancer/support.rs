@@ -87,7 +87,7 @@ pub(crate) async fn send(
     address: SocketAddr,
     request: Request<Full<Bytes>>,
 ) -> Result<FullResponse, hyper::Error> {
-    let stream = TcpStream::connect(address).await.expect("the balancer listens");
+    let stream = TcpStream::connect(address).await.expect("balancer should be listening");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     let response = sender.send_request(request).await?;
@@ -197,7 +197,7 @@ async fn answer(shared: Arc<Shared>, request: Request<Incoming>) -> Result<Answe
 }
 
 async fn pass(gate: Arc<Semaphore>) {
-    gate.acquire().await.expect("never closed").forget();
+    gate.acquire().await.expect("semaphore should stay open").forget();
 }
 
 fn plain(status: StatusCode, text: &str) -> Answer {

@@ -79,7 +79,7 @@ async fn draining_target_finishes_only_in_flight_requests() {
 }
 
 #[tokio::test]
-async fn requests_are_cut_when_the_deregistration_delay_is_over() {
+async fn requests_abort_after_the_deregistration_delay() {
     let (server, client) = start(Duration::from_millis(200)).await;
     let data = server.data_address();
     let backend = Backend::start("h1").await;
@@ -89,14 +89,14 @@ async fn requests_are_cut_when_the_deregistration_delay_is_over() {
     client.leave(&backend.target).await.unwrap();
     wait_for_health(&client, &backend.target, &TargetHealth::Absent).await;
     assert_eq!(before_answer.await.unwrap().unwrap().status, StatusCode::BAD_GATEWAY);
-    assert!(in_answer.await.unwrap().is_err(), "half an answer looked like a whole one");
+    assert!(in_answer.await.unwrap().is_err(), "a truncated response looked complete");
     let counters = client.counters().await.unwrap();
     assert_eq!((counters.cut, counters.failed()), (2, 2));
     server.shutdown().await;
 }
 
 #[tokio::test]
-async fn without_a_drain_a_target_that_leaves_is_cut_at_once() {
+async fn leaving_without_drain_aborts_requests() {
     let (server, client) = start(LONG).await;
     let backend = Backend::start("h1").await;
     admit(&client, &backend.target).await;
@@ -121,7 +121,7 @@ async fn killed_target_failures_are_counted() {
     let in_answer = hold(data, "/hold-body", &backend).await;
     backend.kill();
     assert_eq!(before_answer.await.unwrap().unwrap().status, StatusCode::BAD_GATEWAY);
-    assert!(in_answer.await.unwrap().is_err(), "half an answer looked like a whole one");
+    assert!(in_answer.await.unwrap().is_err(), "a truncated response looked complete");
     assert_eq!(get(data, "/").await.unwrap().status, StatusCode::BAD_GATEWAY);
     wait_for("all three failures to be counted", || async {
         let Counters { no_answer, broken_answer, unreachable, .. } = client.counters().await.unwrap();
@@ -162,7 +162,7 @@ async fn bodies_of_any_length_are_forwarded() {
 }
 
 #[tokio::test]
-async fn a_request_goes_to_the_group_it_names() {
+async fn requests_are_routed_by_group_header() {
     let (server, web) = start(LONG).await;
     let other = Client::new(&server.admin_url(), "other").unwrap();
     let [one, two] = [Backend::start("h1").await, Backend::start("h2").await];
@@ -197,7 +197,7 @@ async fn minimum_in_service_records_brief_outage() {
 }
 
 #[tokio::test]
-async fn a_slow_or_missing_admin_api_is_transient() {
+async fn slow_or_missing_admin_api_is_a_transient_error() {
     let (server, client) = start(LONG).await;
     let backend = Backend::start("h1").await;
     server.set_faults(Faults { slow_ms: 60_000, ..Faults::default() });

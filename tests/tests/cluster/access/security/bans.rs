@@ -5,7 +5,10 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_new_cluster, show, run_cli, run_cli_with, web, poll_until};
+use tests::{
+    TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_cli, run_cli_with, run_ok, show,
+    wait_for_new_cluster, web,
+};
 use tokio::io::AsyncReadExt as _;
 
 use super::{audit_lines, person, started};
@@ -26,15 +29,14 @@ async fn wait_for_exit(
 async fn key_of(fixture: &TestFleet, caller: &Environment) -> Result<String> {
     let output: Value =
         serde_json::from_str(&expect_exit(fixture, caller, 0, "whoami --output json", (0, "")).await?)?;
-    Ok(output["key"].as_str().context("a key")?.to_owned())
+    Ok(output["key"].as_str().context("missing key")?.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn ban_ends_streams_and_root_on_voter_lifts_it()
--> Result<()> {
+async fn ban_ends_streams_and_root_on_voter_lifts_it() -> Result<()> {
     let fixture = started(TestFleet::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
-    let (voters, followers) = crate::recovery::from_backup::five_vote(&fixture, 0).await?;
+    let (voters, followers) = crate::recovery::from_backup::wait_for_five_voters(&fixture, 0).await?;
     let voter = voters[0];
     let follower = followers[0];
     let lost = person(&fixture, "ann", "lost")?;
@@ -48,7 +50,7 @@ async fn ban_ends_streams_and_root_on_voter_lifts_it()
         .envs(lost.clone())
         .env("DEPLOYINATOR_AGENTS", fixture.fleet.agents[voter].address.to_string());
     let mut events = events.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
-    events.stdout.as_mut().context("stdout")?.read_u8().await?;
+    events.stdout.as_mut().context("missing stdout")?.read_u8().await?;
 
     expect_exit(&fixture, &guest, voter, "ban add --person ann", (5, "this needs admin")).await?;
     expect_exit(&fixture, &new, follower, &format!("ban add --key {key} --reason laptop"), (0, "is banned"))
@@ -65,7 +67,8 @@ async fn ban_ends_streams_and_root_on_voter_lifts_it()
     run_ok(&fixture, &[voter], "ban add --person ann").await?;
     wait_for_exit(&fixture, &new, voter, "status", (5, "person ann is banned")).await?;
     let as_root = async |at: usize, arguments: &str, end| {
-        let arguments = format!("{arguments} --agent {}/agent.sock", fixture.fleet.agents[at].state.display());
+        let arguments =
+            format!("{arguments} --agent {}/agent.sock", fixture.fleet.agents[at].state.display());
         expect_exit(&fixture, &[("DEPLOYINATOR_TLS".into(), String::new())], at, &arguments, end).await
     };
     as_root(follower, "ban lift --person ann", (5, "only on a voter")).await?;
@@ -75,7 +78,7 @@ async fn ban_ends_streams_and_root_on_voter_lifts_it()
     let other = *voters
         .iter()
         .find(|it| Some(&fixture.fleet.agents[**it].host) != leader.as_ref())
-        .context("a voter")?;
+        .context("missing voter")?;
     as_root(other, "ban lift --person ann", (0, "lifted")).await?;
     wait_for_exit(&fixture, &new, voter, "status", (0, "")).await?;
     expect_exit(&fixture, &lost, voter, "status", (5, "is banned")).await.map(drop)

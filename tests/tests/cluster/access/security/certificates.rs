@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use anyhow::{Result, ensure};
 use demo::trust;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, poll_until};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok};
 
 use super::started;
 use crate::observability::notifications::receiver::Receiver;

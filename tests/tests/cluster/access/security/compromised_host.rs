@@ -10,17 +10,18 @@ use api::{
 };
 use demo::{releases::Recipe, trust};
 use serde_json::{Value, json};
-use tests::{TestFleet, run_ok, wait_for_new_cluster, show, poll_until};
+use tests::{TestFleet, poll_until, run_ok, show, wait_for_new_cluster};
 use tls::Credentials;
 
-use crate::recovery::from_backup::{five_vote, names};
+use crate::recovery::from_backup::{wait_for_five_voters, names};
 
 /// An encoded `RestartRequest` for `web`. Appending a source makes it a `PushRequest`.
 const RESTART: &[u8] = b"\n\x03web";
 
 /// The warrant that an agent receives with a call signed by `caller`.
 fn signed(caller: &Credentials, call: Call, request: &[u8], at: SystemTime) -> Option<v1::Warrant> {
-    warrant::sign(caller, call, request, at).map(|signed| v1::Warrant { certificates: caller.chain(), ..signed })
+    warrant::sign(caller, call, request, at)
+        .map(|signed| v1::Warrant { certificates: caller.chain(), ..signed })
 }
 
 fn ask(request: &Value) -> Value {
@@ -50,15 +51,15 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let now = SystemTime::now();
     let skew = Duration::from_secs(20 * 60);
     let restart = |caller, at| signed(caller, Call::Restart, RESTART, at);
-    let good = restart(&admin, now).context("a warrant")?;
-    let altered = v1::Warrant { call: restart(&admin, now).context("a warrant")?.call, ..good.clone() };
+    let good = restart(&admin, now).context("missing warrant")?;
+    let altered = v1::Warrant { call: restart(&admin, now).context("missing warrant")?.call, ..good.clone() };
     let evil = json!({ "push": { "release": { "id": "evil", "source": "/evil", "migrates": false }, "policy": null } });
     // A push of a real release, which has a migration.
     let source = fixture.release(&Recipe::good("release-2"))?;
     let preview =
         v1::PreviewPushRequest { service: "web".into(), source: source.clone(), ..Default::default() };
     let id =
-        tests::client(at).await?.preview_push(preview).await?.into_inner().release.context("a release")?.id;
+        tests::client(at).await?.preview_push(preview).await?.into_inner().release.context("missing release")?.id;
     let unmigrated =
         json!({ "push": { "release": { "id": id, "source": source, "migrates": false }, "policy": null } });
     let push = [RESTART, &[0x12, source.len().try_into()?], source.as_bytes()].concat();
@@ -119,21 +120,24 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     }
 
     let succession = json!({ "cluster": "r1-made-up", "predecessors": [cluster] }).to_string().into();
-    let announcement = v1::SucceedRequest { version: 1, name: "demo".into(), succession, members: Vec::new() };
-    let follows =
-        async || anyhow::Ok(AgentClient::new(channel.clone()).succeed(announcement.clone()).await?.get_ref().follows);
+    let announcement =
+        v1::SucceedRequest { version: 1, name: "demo".into(), succession, members: Vec::new() };
+    let follows = async || {
+        anyhow::Ok(AgentClient::new(channel.clone()).succeed(announcement.clone()).await?.get_ref().follows)
+    };
     assert!(!follows().await?, "the majority answers");
     for number in (0..3).filter(|number| *number != leader) {
         fixture.fleet.kill(number)?;
     }
-    poll_until("the recovery is accepted without a majority", async || follows().await.ok()?.then_some(())).await
+    poll_until("the recovery is accepted without a majority", async || follows().await.ok()?.then_some(()))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn false_leader_is_refused_but_real_recovery_spreads() -> Result<()> {
     let mut fixture = TestFleet::formed(7).await?;
-    let (voters, followers) = five_vote(&fixture, 0).await?;
+    let (voters, followers) = wait_for_five_voters(&fixture, 0).await?;
     let one = followers[0];
     let other = followers[1];
     let old = &show(&fixture, 0).await?.cluster;
@@ -159,8 +163,10 @@ async fn false_leader_is_refused_but_real_recovery_spreads() -> Result<()> {
     for number in voters.iter().chain([&other]) {
         fixture.fleet.kill(*number)?;
     }
-    let recover =
-        format!("cluster recover --from {file} --lost {} --reason fire --yes", names(&fixture, voters.clone()));
+    let recover = format!(
+        "cluster recover --from {file} --lost {} --reason fire --yes",
+        names(&fixture, voters.clone())
+    );
     run_ok(&fixture, &[one], &recover).await?;
     let new = wait_for_new_cluster(&fixture, one, old).await?;
     fixture.fleet.start(other)?;

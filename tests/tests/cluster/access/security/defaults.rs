@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 use anyhow::{Result, ensure};
 use oidc::fake::Issuer;
 use rustix::process::Signal;
-use tests::{AgentCommand, TestFleet, expect_exit, skipped, poll_until};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, skipped};
 
 use super::{person, script_release, started};
 
@@ -57,8 +57,10 @@ async fn unlisted_callers_and_expired_keys_are_refused() -> Result<()> {
         issuer.url()
     );
     let fixture =
-        started(TestFleet::headless(1, &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"))?).await?;
-    expect_exit(&fixture, &person(&fixture, "guest", "guest")?, 0, "logs web", (5, "is not in `people`")).await?;
+        started(TestFleet::headless(1, &format!("[access]\nunlisted = 'none'\n[people.ci]\n{ci}\n"))?)
+            .await?;
+    expect_exit(&fixture, &person(&fixture, "guest", "guest")?, 0, "logs web", (5, "is not in `people`"))
+        .await?;
 
     let claims = [("repository_id", "7")];
     let job = |source: &str, mut more: Vec<(String, String)>| {
@@ -107,7 +109,8 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
     )?;
     daemon
         .replace("probe = { kind = \"http\", path = \"/healthz\" }", "user = 'nobody'\nmetadata = false")?;
-    fixture.fleet.agents[0].wrapper = ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
+    fixture.fleet.agents[0].wrapper =
+        ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
     fixture.fleet.start(0)?;
     let socket = fixture.fleet.agents[0].state.join("agent.sock");
     let wait_for_text = async |arguments: &str, expected: &str| {
@@ -125,7 +128,10 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
             .status()
     };
     wait_for_text("status", "web").await?;
-    poll_until("the fake metadata service responds", async || curl_as_root().ok().filter(std::process::ExitStatus::success)).await?;
+    poll_until("the fake metadata service responds", async || {
+        curl_as_root().ok().filter(std::process::ExitStatus::success)
+    })
+    .await?;
 
     let release = script_release(
         &fixture,
@@ -133,7 +139,8 @@ async fn metadata_false_blocks_the_metadata_service() -> Result<()> {
         "curl -so/dev/null 169.254.169.254; echo \"curl: $?\"; exec sleep 600",
     )?;
     fs::write(fixture.dir().join("policy.toml"), "soak = '100ms'")?;
-    wait_for_text(&format!("push {release} --wait --policy {}/policy.toml", fixture.dir().display()), "").await?;
+    wait_for_text(&format!("push {release} --wait --policy {}/policy.toml", fixture.dir().display()), "")
+        .await?;
     wait_for_text("logs", "curl: 7").await?;
     ensure!(curl_as_root()?.success(), "the agent is not blocked");
     daemon.replace("metadata = false", "")?;

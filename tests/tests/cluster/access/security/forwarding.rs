@@ -11,7 +11,7 @@ use api::{
 use demo::{releases::Recipe, trust};
 use model::Role;
 use serde_json::json;
-use tests::{TestFleet, run_ok, expect_exit};
+use tests::{TestFleet, expect_exit, run_ok};
 use tls::Credentials;
 use tonic::{
     Code, Request, Status,
@@ -71,10 +71,17 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
     run_ok(&fixture, &[forwarder], &format!("push {source} --dry-run")).await?;
     let backup = format!("cluster backup --to {}/backup", fixture.dir().display());
     run_ok(&fixture, &[forwarder], &backup).await?;
-    expect_exit(&fixture, &person(&fixture, "guest", "guest")?, leader, &format!("{backup}2"), (5, "needs admin"))
-        .await?;
+    expect_exit(
+        &fixture,
+        &person(&fixture, "guest", "guest")?,
+        leader,
+        &format!("{backup}2"),
+        (5, "needs admin"),
+    )
+    .await?;
     let lines = audit_lines(&fixture, leader, "ClusterBackup")?;
-    let entries: Vec<_> = lines.iter().map(|line| (line["name"].as_str(), line["result"] == "done")).collect();
+    let entries: Vec<_> =
+        lines.iter().map(|line| (line["name"].as_str(), line["result"] == "done")).collect();
     assert_eq!(entries, [(Some(trust::PERSON), true), (Some("guest"), false)]);
     assert_eq!(audit_lines(&fixture, forwarder, "PreviewPush")?[0]["source"], source);
 
@@ -84,32 +91,33 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
         anyhow::Ok(client.cluster_backup(v1::ClusterBackupRequest {}).await.err())
     };
     ensure!(unsigned(at_leader).await?.is_none());
-    let refusal = unsigned(at_forwarder).await?.context("a refusal")?;
+    let refusal = unsigned(at_forwarder).await?.context("expected a refusal")?;
     assert_eq!(
-        refusal.metadata().get("deployinator-ask").context("an agent")?.to_str()?,
+        refusal.metadata().get("deployinator-ask").context("missing agent")?.to_str()?,
         at_leader.to_string()
     );
 
     let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), at_forwarder).await?);
-    let refusal = client.require_tls(v1::RequireTlsRequest::default()).await.err().context("a refusal")?;
+    let refusal = client.require_tls(v1::RequireTlsRequest::default()).await.err().context("expected a refusal")?;
     ensure!(refusal.metadata().contains_key("deployinator-ask"), "{refusal:?}");
 
     // A host cannot reuse a call's signature for another call.
-    let mut host =
-        DeployinatorClient::new(trust::connect_as(fixture.fleet.credentials_of(forwarder)?, at_leader).await?);
+    let mut host = DeployinatorClient::new(
+        trust::connect_as(fixture.fleet.credentials_of(forwarder)?, at_leader).await?,
+    );
     for (call, expected) in
         [(Call::ClusterBackup, "for another call"), (Call::ClusterRecover, "signed a different request")]
     {
-        let signed = warrant::sign(&admin, call, &[], SystemTime::now()).context("a warrant")?;
+        let signed = warrant::sign(&admin, call, &[], SystemTime::now()).context("missing warrant")?;
         let lost =
             v1::ClusterRecoverRequest { lost: vec!["h2".into()], by: tests::by("x"), ..Default::default() };
         let mut request = Request::new(tonic::codegen::tokio_stream::once(lost));
         request.metadata_mut().insert("deployinator-forwarded", "member".parse()?);
         warrant::attach(&v1::Warrant { certificates: admin.chain(), ..signed }, request.metadata_mut());
-        let refusal = host.cluster_recover(request).await.err().context("a refusal")?;
+        let refusal = host.cluster_recover(request).await.err().context("expected a refusal")?;
         ensure!(refusal.message().contains(expected), "{refusal}");
     }
-    let signed = warrant::sign(&admin, Call::PreviewPush, &[], SystemTime::now()).context("a warrant")?;
+    let signed = warrant::sign(&admin, Call::PreviewPush, &[], SystemTime::now()).context("missing warrant")?;
     let mut request =
         Request::new(v1::PreviewPushRequest { service: "web".into(), source, ..Default::default() });
     request.metadata_mut().insert("deployinator-forwarded", "member".parse()?);
@@ -117,7 +125,8 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
     ensure!(format!("{:?}", host.preview_push(request).await).contains("signed a different request"));
 
     // The leader refuses to lift a ban for an unsigned call from a non-voter, or for a call signed by a banned key.
-    let ann = person(&fixture, "ann", "ann").and_then(|_| Ok(Credentials::open(&fixture.dir().join("ann"))?))?;
+    let ann =
+        person(&fixture, "ann", "ann").and_then(|_| Ok(Credentials::open(&fixture.dir().join("ann"))?))?;
     run_ok(&fixture, &[leader], &format!("ban add --key {}", ann.keys()[0])).await?;
     trust::host("h9", &fixture.dir().join("h9"))?;
     let mut follower =

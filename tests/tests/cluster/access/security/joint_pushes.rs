@@ -35,7 +35,8 @@ async fn called_agent_and_leader_check_each_service() -> Result<()> {
         })
         .await?;
 
-    let [allowed, other] = ["allowed/1", "other"].map(|name| script_release(&fixture, name, "exec sleep 600"));
+    let [allowed, other] =
+        ["allowed/1", "other"].map(|name| script_release(&fixture, name, "exec sleep 600"));
     let allowed = allowed?;
     let other = other?;
     let policy = fixture.dir().join("policy.toml").display().to_string();

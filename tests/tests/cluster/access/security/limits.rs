@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use api::v1;
-use tests::{Files, TestFleet, client, run_ok, expect_exit};
+use tests::{Files, TestFleet, client, expect_exit, run_ok};
 use tonic::Code;
 
 use super::{audit_lines, started};
@@ -21,7 +21,7 @@ async fn oversized_input_is_refused_before_decoding() -> Result<()> {
             after: vec![v1::LogPlace::default(); places],
             ..Default::default()
         };
-        let refusal = client.logs(request).await.err().context("a refusal")?;
+        let refusal = client.logs(request).await.err().context("expected a refusal")?;
         ensure!(refusal.code() == Code::InvalidArgument && refusal.message().contains(expected), "{refusal}");
     }
     let drain = v1::DrainServicesRequest { services: vec![String::new(); 1_000_000], ..Default::default() };

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
-use tests::{Files, TestFleet, Web, run_ok, expect_exit, packed, wait_for_output, run_cli, poll_until};
+use tests::{Files, TestFleet, Web, expect_exit, packed, poll_until, run_cli, run_ok, wait_for_output};
 
 use super::{audit_lines, script_release, started};
 
@@ -52,8 +52,11 @@ async fn url_token_is_used_but_redacted() -> Result<()> {
     let files = Files::start().await?;
     let channel = Web::start().await?;
     files.require("made-up-token");
-    let fixture =
-        TestFleet::with_service_config(2, &format!("channel = {{ url = '{}?key=made-up-token' }}\n", channel.url())).await?;
+    let fixture = TestFleet::with_service_config(
+        2,
+        &format!("channel = {{ url = '{}?key=made-up-token' }}\n", channel.url()),
+    )
+    .await?;
     let fixture = started(fixture).await?;
     let address = files.put(&packed(&fixture, "release-1").await?.1)?;
     let refused =

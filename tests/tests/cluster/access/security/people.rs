@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use demo::{releases::Recipe, trust};
 use oidc::fake::Issuer;
 use serde_json::Value;
-use tests::{TestFleet, run_ok, expect_exit};
+use tests::{TestFleet, expect_exit, run_ok};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
@@ -34,8 +34,14 @@ async fn roles_are_scoped_and_checked_by_the_leader() -> Result<()> {
     ] {
         let folder = fixture.dir().join(caller);
         trust::person(caller, &folder)?;
-        expect_exit(&fixture, &[("DEPLOYINATOR_TLS".into(), folder.display().to_string())], forwarder, arguments, end)
-            .await?;
+        expect_exit(
+            &fixture,
+            &[("DEPLOYINATOR_TLS".into(), folder.display().to_string())],
+            forwarder,
+            arguments,
+            end,
+        )
+        .await?;
     }
     let log = fs::read_to_string(&fixture.fleet.agents[forwarder].log)?;
     let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -77,11 +83,20 @@ async fn oidc_token_allows_push_and_cannot_be_reused() -> Result<()> {
         (gitlab("runner", &token), third, "hosts drain h1", (5, "this needs operator")),
         (gitlab("thief", &token), third, "status", (5, "token was used before")),
         (gitlab("runner", &topic), forwarder, "status", (5, "ref = \"topic\"")),
-        (gitlab("runner", &issuer.token("deployinator:staging", &main)), forwarder, "status", (5, "audience")),
+        (
+            gitlab("runner", &issuer.token("deployinator:staging", &main)),
+            forwarder,
+            "status",
+            (5, "audience"),
+        ),
         (gitlab("thief", &of_another_key), forwarder, "status", (5, "audience")),
         (gitlab("runner", ""), forwarder, "status", (64, "is not set")),
     ] {
         println!("{}", expect_exit(&fixture, &caller, at, arguments, end).await?);
     }
-    run_ok(&fixture, &[0], "events").await?.find("by ci (as ann)").context("events should name the job").map(drop)
+    run_ok(&fixture, &[0], "events")
+        .await?
+        .find("by ci (as ann)")
+        .context("events should name the job")
+        .map(drop)
 }

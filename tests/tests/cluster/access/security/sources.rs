@@ -14,7 +14,7 @@ async fn deployer_cannot_push_another_services_release() -> Result<()> {
     let first = AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config);
     first.replace("[service.web]", &format!("[service.api]\nsources = [{allowed:?}]\n[service.web]"))?;
     let mut fixture = started(fixture).await?;
-    let web = fixture.serve(&Recipe::good("release-1")).await?.release.context("a release")?;
+    let web = fixture.serve(&Recipe::good("release-1")).await?.release.context("missing release")?;
     // The first host has staged the release before its state machine for `api` starts.
     fixture.fleet.stop(0).await?;
     fixture.fleet.start(0)?;

@@ -5,7 +5,7 @@ use std::{path::Path, process::Command};
 use anyhow::{Result, ensure};
 use demo::{releases::Recipe, trust};
 use serde_json::Value;
-use tests::{TestFleet, run_ok, skipped, run_cli_with, poll_until};
+use tests::{TestFleet, poll_until, run_cli_with, run_ok, skipped};
 
 /// The interpreter that sees Debian's Python packages.
 const PYTHON: &str = "/usr/bin/python3";
@@ -47,7 +47,8 @@ async fn python_client_pushes_to_each_agent_over_tls() -> Result<()> {
     // `Fleet::formed` does not trust this CA. A rollout does not wait for a host that has not enrolled.
     for number in [0, 1] {
         poll_until("both hosts have enrolled", async || {
-            let (code, text) = run_cli_with(&fixture, &admin, &[number], "status --output json").await.ok()?;
+            let (code, text) =
+                run_cli_with(&fixture, &admin, &[number], "status --output json").await.ok()?;
             let status: Value = serde_json::from_str(text.lines().next()?).ok()?;
             (code == 0 && status["services"][0]["hosts"].as_array()?.len() == 2).then_some(())
         })

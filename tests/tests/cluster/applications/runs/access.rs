@@ -44,7 +44,8 @@ async fn reload_stops_only_runs_of_demoted_callers() -> Result<()> {
     fixture.fleet.start_all()?;
     fixture.fleet.formed().await?;
     fixture.serve(&Recipe::good("one")).await?;
-    let open = |name| anyhow::Ok(shell(&fixture, &[], "echo $$; exec cat").envs(fixture.person(name)?).spawn()?);
+    let open =
+        |name| anyhow::Ok(shell(&fixture, &[], "echo $$; exec cat").envs(fixture.person(name)?).spawn()?);
     let mut bob = open("bob")?;
     let mut eve = open("eve")?;
     first_line(&mut bob).await?;
@@ -59,7 +60,7 @@ async fn reload_stops_only_runs_of_demoted_callers() -> Result<()> {
         !output.status.success() && str::from_utf8(&output.stderr)?.contains("needs operator"),
         "{output:?}"
     );
-    bob.stdin.as_mut().context("stdin")?.write_all(b"still open\n").await?;
+    bob.stdin.as_mut().context("missing stdin")?.write_all(b"still open\n").await?;
     assert_eq!(first_line(&mut bob).await?, "still open");
     Ok(())
 }

@@ -25,7 +25,7 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
     run_ok(&fixture, &[0], "hosts drain h1 --wait").await?;
     as_root(&fixture, "run -- printenv DEPLOYINATOR_HOST", (0, "h1")).await?;
     let started = as_root(&fixture, "run --detach -- sleep 600", (0, "h1.")).await?;
-    let id = started.lines().next().context("an id")?;
+    let id = started.lines().next().context("missing id")?;
     as_root(&fixture, "runs list", (0, id)).await?;
     as_root(&fixture, &format!("runs stop {id}"), (0, "")).await?;
     as_root(&fixture, &format!("runs logs {id}"), (130, "was stopped")).await?;
@@ -41,7 +41,7 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
         ..Default::default()
     };
     let client = Client::new(vec![socket(&fixture).parse()?]);
-    let refusal = client.run(start, tokio::sync::mpsc::channel(1).1).await.err().context("a refusal")?;
+    let refusal = client.run(start, tokio::sync::mpsc::channel(1).1).await.err().context("expected a refusal")?;
     assert!(refusal.exit() == Exit::Rejected && refusal.to_string().contains("agent of h1"), "{refusal}");
 
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;

@@ -30,7 +30,7 @@ async fn suspended_client_keeps_command_until_killed() -> Result<()> {
 
     for (child, bytes) in [(&mut busy, 20_000_000), (&mut finished, 0)] {
         signal(pid_of(child)?, Signal::CONT)?;
-        let output = child.stdout.as_mut().context("stdout")?;
+        let output = child.stdout.as_mut().context("missing stdout")?;
         assert_eq!(timeout(WAIT_TIMEOUT, output.read_to_end(&mut Vec::new())).await??, bytes);
         assert_eq!(timeout(WAIT_TIMEOUT, child.wait()).await??.code(), Some(7));
     }

@@ -97,7 +97,8 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     let mut terminal = &File::from(pty.master);
     rustix::io::ioctl_fionbio(terminal, true)?;
     let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
-    let becomes_raw = async || poll_until("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
+    let becomes_raw =
+        async || poll_until("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
     // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for the test.
     let script = r#"set -m
         "$0" run -- sh -c 'echo started; while read line; do echo "got $line"; done; exit 3' &
@@ -119,7 +120,7 @@ async fn console_follows_the_shells_job_control() -> Result<()> {
     terminal.write_all(b"two\r")?;
     wait_for_text(terminal, "got two").await?;
 
-    let pid = Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("a pid")?;
+    let pid = Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("missing pid")?;
     signal(pid, Signal::TSTP)?;
     wait_for_text(terminal, "fg 147").await?;
     assert!(!is_raw()?);

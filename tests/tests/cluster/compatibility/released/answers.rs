@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{WAIT_TIMEOUT, TestFleet};
+use tests::{TestFleet, WAIT_TIMEOUT};
 use tokio::{process::Command, time::timeout};
 
 /// The kind of line that appears only when a step is slow.
@@ -23,7 +23,11 @@ struct Answer {
 }
 
 /// Repeats the commands in `file` with `cli`, and fails if an exit code differs or a recorded field is missing.
-pub(super) async fn compare(fixture: &TestFleet, file: &Path, cli: impl Fn() -> process::Command) -> Result<()> {
+pub(super) async fn compare(
+    fixture: &TestFleet,
+    file: &Path,
+    cli: impl Fn() -> process::Command,
+) -> Result<()> {
     let mut failures = Vec::new();
     let mut before = Vec::new();
     for old in parse_answers(file)? {
@@ -47,7 +51,7 @@ fn parse_answers(file: &Path) -> Result<Vec<Answer>> {
             answers.push(Answer { command: command.to_owned(), code: 0, lines: Vec::new() });
             continue;
         }
-        let answer = answers.last_mut().context("an answer begins with its command")?;
+        let answer = answers.last_mut().context("recorded output should start with its command")?;
         match line.strip_prefix("= ") {
             Some(code) => answer.code = code.parse()?,
             None => answer.lines.push(serde_json::from_str(line)?),
@@ -62,11 +66,11 @@ async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Resul
     cli.env("XDG_CONFIG_HOME", fixture.dir().join("config"));
     cli.current_dir(fixture.dir()).stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, cli.output()).await;
-    let output = output.with_context(|| format!("waited until `{command}` ended"))??;
+    let output = output.with_context(|| format!("waited until `{command}` exited"))??;
     let lines = String::from_utf8(output.stdout)?;
     let lines = lines.lines().map(serde_json::from_str).collect::<Result<_, _>>();
-    let lines = lines.with_context(|| format!("`{command}` prints lines of JSON"))?;
-    Ok(Answer { command: command.to_owned(), code: output.status.code().context("an exit code")?, lines })
+    let lines = lines.with_context(|| format!("`{command}` should print JSON lines"))?;
+    Ok(Answer { command: command.to_owned(), code: output.status.code().context("missing exit code")?, lines })
 }
 
 /// Lists the fields of `old` that are missing from `new` or have another type. A null matches any type.
@@ -81,7 +85,9 @@ fn missing_fields(old: &Value, new: &Value, path: &str) -> Vec<String> {
             missing_fields.collect()
         }
         (Value::Array(old), Value::Array(new)) => {
-            let closest = |old| new.iter().map(|new| missing_fields(old, new, &format!("{path}[]"))).min_by_key(Vec::len);
+            let closest = |old| {
+                new.iter().map(|new| missing_fields(old, new, &format!("{path}[]"))).min_by_key(Vec::len)
+            };
             old.iter().filter_map(closest).flatten().collect()
         }
         (Value::String(_), Value::String(_))

@@ -23,7 +23,8 @@ async fn services_keep_their_definitions_folders_and_secrets(release: Released) 
     for agent in &fixture.fleet.agents {
         assert_eq!(fs::read_to_string(agent.state.join("current/web/storage/cache"))?, "cached\n");
     }
-    answers::compare(&fixture, &recorded(release, "application-answers.txt"), || cli::command(&fixture)).await?;
+    answers::compare(&fixture, &recorded(release, "application-answers.txt"), || cli::command(&fixture))
+        .await?;
     let secrets = json(&fixture, "secrets list").await?;
     assert_eq!(secrets["services"][0]["future_hosts"], false);
     assert_eq!(secrets["services"][1]["future_hosts"], true);
@@ -41,7 +42,7 @@ async fn services_keep_their_definitions_folders_and_secrets(release: Released) 
 async fn all_run(fixture: &TestFleet, number: u16, staged: &str) -> Result<()> {
     let status =
         poll_until("both services are healthy", async || json(fixture, "status --check").await.ok()).await?;
-    let release = status["services"][0]["completed"].as_str().context("a release")?;
+    let release = status["services"][0]["completed"].as_str().context("missing release")?;
     let first_port = 8100 + 10 * number;
     for agent in &fixture.fleet.agents {
         for port in [first_port, first_port + 1] {

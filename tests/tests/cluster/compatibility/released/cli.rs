@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::{WAIT_TIMEOUT, TestFleet};
+use tests::{TestFleet, WAIT_TIMEOUT};
 use tokio::time::timeout;
 
 use super::{NO_AWS, STAND_INS};

@@ -4,7 +4,7 @@ use std::env::consts::ARCH;
 
 use anyhow::{Context, Result};
 use demo::programs::Released;
-use tests::{wait_for_output, skipped};
+use tests::{skipped, wait_for_output};
 
 use super::{
     answers,
@@ -41,7 +41,7 @@ async fn images_keep_their_ids_and_layers(release: Released) -> Result<()> {
         ("pushed/image-2.tar", "completed"),
         ("pushed/image-1.tar", "rollback_target"),
     ] {
-        let id = status["services"][0][field].as_str().context("a release")?;
+        let id = status["services"][0][field].as_str().context("missing release")?;
         let refusal = format!("{id} to web: h1 cannot run this release: {obstacle}");
         expect(&fixture, &format!("push {source} --dry-run"), (5, &refusal)).await?;
     }

@@ -7,7 +7,7 @@ use demo::{
     fleet::{BESIDE_PORT, SERVICE_PORT},
     programs::Released,
 };
-use tests::{TestFleet, answer_at, skipped, poll_until};
+use tests::{TestFleet, answer_at, poll_until, skipped};
 use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
 use tokio::{net::TcpListener, process::Command};
 
@@ -34,7 +34,7 @@ async fn restored(release: Released) -> Result<(TcpListener, TestFleet)> {
     let host =
         |number| format!("{{ host = '{}', address = '{}' }}", instance(number), agents[number].address);
     let hosts = [0, 1, 2].map(host).join(", ");
-    let balancer = fixture.balancer.as_ref().context("a balancer")?.admin_url();
+    let balancer = fixture.balancer.as_ref().context("missing balancer")?.admin_url();
     for (number, agent) in agents.iter().enumerate() {
         let tls = dir.join(instance(number));
         let recorded = fs::read_to_string(&agent.config)?;
@@ -72,7 +72,8 @@ async fn signed_overlap_resumes_and_held_socket_reopens(release: Released) -> Re
     let status = json(&fixture, "status").await?;
     for agent in &fixture.fleet.agents {
         let ip = agent.address.ip();
-        let held = poll_until("the held socket answers", async || answer_at(ip, HELD_PORT).await.ok()).await?;
+        let held =
+            poll_until("the held socket answers", async || answer_at(ip, HELD_PORT).await.ok()).await?;
         assert_eq!(held, status["services"][0]["completed"]);
         assert_eq!(answer_at(ip, BESIDE_PORT).await?, status["services"][1]["completed"]);
         let is_gone = async || answer_at(ip, SERVICE_PORT).await.is_err().then_some(());
@@ -91,14 +92,17 @@ async fn backup_with_keys_and_signatures_restores_fleet(release: Released) -> Re
     let (_lock, mut fixture) = restored(release).await?;
     remove_state(&fixture).await?;
     fixture.fleet.start_all()?;
-    poll_until("a new cluster has formed", async || hosts(&fixture).await.filter(|hosts| *hosts == 3)).await?;
+    poll_until("a new cluster has formed", async || hosts(&fixture).await.filter(|hosts| *hosts == 3))
+        .await?;
     let lost = [0, 1, 2].map(instance).join(" ");
     run(&fixture, &format!("cluster recover --from fleet.backup --lost {lost} --reason fire --yes")).await?;
     let pushes = 2;
     let restarts = if release.level < 3 { 0 } else { 2 };
     let history = async || json(&fixture, "history web").await.ok()?["rollouts"].as_array().map(Vec::len);
-    poll_until("the history is back", async || history().await.filter(|rollouts| *rollouts == pushes + restarts))
-        .await?;
+    poll_until("the history is back", async || {
+        history().await.filter(|rollouts| *rollouts == pushes + restarts)
+    })
+    .await?;
     Ok(())
 }
 
@@ -111,9 +115,9 @@ async fn aws_verified_keys_are_still_trusted(release: Released) -> Result<()> {
         let name = Name { fleet: CLUSTER.into(), kind: Kind::Host, own: instance(number) };
         let own = OwnKey { file: agent.state.join("tls/tls.key"), name, ca: None };
         let key = Credentials::new(Sources { own: Some(own), ..Sources::default() })?.own_key();
-        let key = key.context("its own key")?;
+        let key = key.context("missing host key")?;
         for book in &books {
-            let entry = book.get(key, agent.address.ip()).context("the key is in each book")?;
+            let entry = book.get(key, agent.address.ip()).context("key should be in every key book")?;
             assert_eq!(entry.verified.owner.host().map(ToString::to_string), Some(instance(number)));
             assert!(book.is_tls_only());
         }

@@ -18,7 +18,8 @@ async fn setup_recognises_its_files_and_adds_a_host(release: Released) -> Result
     // The fake `ssh` starts the agents. The fixture only provides a folder, and kills them at the end.
     let fixture = TestFleet::headless(1, "")?;
     unpack(&recorded(release, "setup.tar.gz"), fixture.dir())?;
-    let config = |host, file| fs::read_to_string(fixture.dir().join(host).join("etc/deployinator").join(file));
+    let config =
+        |host, file| fs::read_to_string(fixture.dir().join(host).join("etc/deployinator").join(file));
     let first = listen_address(&config("h1", "10-host.toml")?)?;
     let _lock = lock_addresses(first).await?;
     expect(&fixture, "setup root@h1", (0, "keeping its configuration")).await?;

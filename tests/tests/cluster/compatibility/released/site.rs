@@ -9,7 +9,7 @@ use tests::TestFleet;
 use super::{
     cli::{self, expect, expect_with, run},
     recorded,
-    recording::{listen_address, relocate, lock_addresses, unpack},
+    recording::{listen_address, lock_addresses, relocate, unpack},
 };
 
 tests::for_each_recording!(from level 4: setup_keeps_its_site_and_people);

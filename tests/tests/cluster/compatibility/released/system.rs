@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use anyhow::Result;
 use demo::programs::Released;
 use model::system::ledger::Ledger;
-use tests::{TestFleet, run_ok, wait_for_output, skipped};
+use tests::{TestFleet, run_ok, skipped, wait_for_output};
 
 use super::{STAND_INS, answers, recorded, restored};
 

@@ -10,7 +10,10 @@ use std::{
 
 use anyhow::Result;
 use demo::releases::Recipe;
-use tests::{Disk, TestFleet, answer, run_ok, expect_exit, policy, wait_for_output, run_cli, with_own_mounts, poll_until};
+use tests::{
+    Disk, TestFleet, answer, expect_exit, policy, poll_until, run_cli, run_ok, wait_for_output,
+    with_own_mounts,
+};
 
 /// One host that serves its second release, with a secret. Also returns the first release's id.
 async fn updated_host() -> Result<(TestFleet, Disk, String)> {
@@ -71,13 +74,16 @@ async fn rollback_works_while_freed_space_is_taken() -> Result<()> {
         assert_eq!(served(&fixture).await?, first);
 
         drop(running);
-        application.join().expect("the thread does not panic");
+        application.join().expect("thread should not panic");
         disk.repair()?;
         fixture.watch(&push).ended().await?;
         assert_ne!(served(&fixture).await?, first);
-        poll_until("the reserve is refilled", async || reserve_bytes(&fixture).ok().filter(|it| *it == complete))
-            .await?;
-        let passes = async || run_cli(&fixture, &[0], "status --check").await.ok().filter(|(code, _)| *code == 0);
+        poll_until("the reserve is refilled", async || {
+            reserve_bytes(&fixture).ok().filter(|it| *it == complete)
+        })
+        .await?;
+        let passes =
+            async || run_cli(&fixture, &[0], "status --check").await.ok().filter(|(code, _)| *code == 0);
         poll_until("the check passes", passes).await.map(drop)
     })
     .await

@@ -1,7 +1,7 @@
 //! Random losses in a small fleet. The operator runs only the commands that the CLI suggests.
 
 use anyhow::Result;
-use tests::{Rng, TestFleet, wait_for_output, seeded, with_own_mounts};
+use tests::{Rng, TestFleet, seeded, wait_for_output, with_own_mounts};
 
 use crate::recovery::small_fleets::fixture::Site;
 
@@ -9,9 +9,8 @@ const STEPS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs namespaces"]
-async fn hints_bring_the_fleet_back() -> Result<()> {
-    with_own_mounts(|| seeded("losses", 1..=2, run_scenario))
-        .await
+async fn following_hints_recovers_the_fleet() -> Result<()> {
+    with_own_mounts(|| seeded("losses", 1..=2, run_scenario)).await
 }
 
 async fn run_scenario(mut rng: Rng) -> Result<()> {

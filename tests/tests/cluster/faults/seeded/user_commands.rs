@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
-use tests::{Rng, TestFleet, answer, wait_for_output, seeded, service_pids, run_cli, poll_until};
+use tests::{Rng, TestFleet, answer, poll_until, run_cli, seeded, service_pids, wait_for_output};
 
 const STEPS: usize = 10;
 const FOLDERS: [&str; 3] = ["storage", "uploads", "public/media"];
@@ -76,7 +76,8 @@ impl User {
     async fn start(mut rng: Rng) -> Result<Self> {
         let count = rng.pick(&[1, 2, 3]);
         let fixture = TestFleet::formed(count).await?;
-        wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        wait_for_output(&fixture, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL))
+            .await?;
         fixture.set_policy("max_unavailable = 2").await?;
         let mut user = Self {
             fixture,
@@ -206,7 +207,7 @@ impl User {
     }
 
     async fn roll_back(&mut self) -> Result<()> {
-        let target = self.previous.take().context("an earlier release")?;
+        let target = self.previous.take().context("missing earlier release")?;
         let needs_secret = target.format != self.release.format;
         let preview = self.run("rollback --dry-run", 0).await?;
         ensure!(preview.contains("secrets set FORMAT --stage") == needs_secret, "{preview}");
@@ -220,7 +221,8 @@ impl User {
     }
 
     async fn grant(&mut self, host: usize) -> Result<()> {
-        wait_for_output(&self.fixture, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1)).await?;
+        wait_for_output(&self.fixture, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1))
+            .await?;
         self.run(&format!("secrets grant h{}", host + 1), 0).await.map(drop)
     }
 
@@ -296,7 +298,7 @@ impl User {
                 "another release runs"
             );
             ensure!(
-                response.contains(&*directory.file_name().context("an id")?.to_string_lossy()),
+                response.contains(&*directory.file_name().context("missing id")?.to_string_lossy()),
                 "{response}"
             );
             let variables = fs::read_to_string(format!("/proc/{pid}/environ"))?;
@@ -307,7 +309,7 @@ impl User {
                 ensure!(variables.get(name).copied() == expected, "{} has another {name}", agent.host);
             }
         }
-        root.context("a process")
+        root.context("missing process")
     }
 
     fn check_and_upload(&mut self, host: usize, root: &Path) -> Result<()> {

@@ -16,14 +16,14 @@ fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
 }
 
-async fn clock_passes(at_ms: u64) -> Result<()> {
+async fn wait_until_after(at_ms: u64) -> Result<()> {
     poll_until("the clock advances", async || (at_ms < now_ms()).then_some(())).await
 }
 
 /// The log of one of a host's instances.
 fn log_of(fixture: &TestFleet, host: usize, instance: usize) -> Result<PathBuf> {
     let pids = service_pids(&fixture.fleet.agents[host]);
-    Ok(fs::read_link(format!("/proc/{}/fd/1", pids.get(instance).context("a running instance")?))?)
+    Ok(fs::read_link(format!("/proc/{}/fd/1", pids.get(instance).context("missing running instance")?))?)
 }
 
 /// Appends to a log as its program does.
@@ -32,12 +32,12 @@ fn append(log: &Path, text: &str) -> Result<()> {
 }
 
 /// Writes the line "say WORD", and waits until its time is recorded and past.
-async fn say(log: &Path, word: &str) -> Result<()> {
+async fn log_word(log: &Path, word: &str) -> Result<()> {
     let recorded = || fs::read(log.with_extension("times")).ok();
     let before = recorded();
     append(log, &format!("say {word}\n"))?;
     poll_until("the keeper records a time", async || (recorded() != before).then_some(())).await?;
-    clock_passes(now_ms()).await
+    wait_until_after(now_ms()).await
 }
 
 fn words(result: &CliResult) -> String {
@@ -48,7 +48,7 @@ fn words(result: &CliResult) -> String {
 async fn time_of(fixture: &TestFleet, word: &str) -> Result<String> {
     let result = run(fixture, &["-t"]).await?;
     let line = result.out.lines().find(|line| line.ends_with(&format!("say {word}")));
-    Ok(line.and_then(|line| line.split(' ').next()).with_context(|| format!("{word} in {result:#?}"))?.into())
+    Ok(line.and_then(|line| line.split(' ').next()).with_context(|| format!("expected {word} in {result:#?}"))?.into())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -58,7 +58,7 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
     for (host, instance, word) in
         [(1, 1, "a"), (0, 0, "b"), (1, 0, "c"), (1, 1, "d"), (0, 0, "e"), (0, 1, "f")]
     {
-        say(&log_of(&fixture, host, instance)?, word).await?;
+        log_word(&log_of(&fixture, host, instance)?, word).await?;
     }
     let b = time_of(&fixture, "b").await?;
     let e = time_of(&fixture, "e").await?;
@@ -71,7 +71,11 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
         (&["--until", &e, "-f"], "abcde"),
     ] {
         let result = run(&fixture, arguments).await?;
-        assert_eq!((result.code, words(&result).as_str(), result.err.as_str()), (Some(0), shown, ""), "{arguments:?}");
+        assert_eq!(
+            (result.code, words(&result).as_str(), result.err.as_str()),
+            (Some(0), shown, ""),
+            "{arguments:?}"
+        );
     }
     let result = run(&fixture, &["--until", "1h"]).await?;
     assert!(result.out.is_empty() && result.err.contains("match until 2"), "{result:#?}");
@@ -86,7 +90,11 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
     assert_eq!(screen, e.as_bytes(), "a terminal shows times by default");
 
     append(&log_of(&fixture, 1, 0)?, &"say x\n".repeat(20_000))?;
-    assert_eq!(words(&run(&fixture, &["--since", "1h"]).await?).len(), 20_006, "--since lifts the line limit");
+    assert_eq!(
+        words(&run(&fixture, &["--since", "1h"]).await?).len(),
+        20_006,
+        "--since lifts the line limit"
+    );
     Ok(())
 }
 
@@ -119,21 +127,21 @@ async fn killed_keeper_makes_times_approximate() -> Result<()> {
     let (mut fixture, _) = TestFleet::serving(1).await?;
     let log = log_of(&fixture, 0, 0)?;
     let written = now_ms();
-    say(&log, "a").await?;
+    log_word(&log, "a").await?;
     let written = written..now_ms();
     fixture.fleet.kill(0)?;
     signal(keeper_of(&fixture.fleet.agents[0])?, Signal::KILL)?;
-    clock_passes(written.end + 1500).await?;
+    wait_until_after(written.end + 1500).await?;
     let recorded = fs::read(log.with_extension("times"))?;
     append(&log, "say b\n")?;
     fixture.fleet.start(0)?;
     let has_caught_up = async || fs::read(log.with_extension("times")).ok().filter(|now| *now != recorded);
     poll_until("the next keeper catches up", has_caught_up).await?;
     fixture.fleet.formed().await?;
-    say(&log, "c").await?;
+    log_word(&log, "c").await?;
     let mut logs = Output::start(&fixture, &["logs", "web"])?;
-    let first = logs.until("the first line came", |item| item["text"] == "say a").await?;
-    assert!(first["at_ms"].as_u64().is_some_and(|at| written.contains(&at)), "{first} in {written:?}");
+    let first = logs.until("the first line arrived", |item| item["text"] == "say a").await?;
+    assert!(first["at_ms"].as_u64().is_some_and(|at| written.contains(&at)), "expected {first} in {written:?}");
     assert!(time_of(&fixture, "b").await?.ends_with("Z~"));
     assert!(time_of(&fixture, "c").await?.ends_with('Z'));
     Ok(())
@@ -153,7 +161,7 @@ async fn lines_get_times_on_a_full_disk() -> Result<()> {
             (fs::metadata(log.with_extension("times")).ok()?.len() > 4096).then_some(())
         };
         poll_until("times are recorded on the full disk", is_longer).await?;
-        say(&log, "a").await?;
+        log_word(&log, "a").await?;
         disks[0].repair()?;
         fixture.fleet.start(0)?;
         fixture.fleet.formed().await?;
@@ -168,9 +176,11 @@ async fn replace_agent(fixture: &mut TestFleet, host: usize, program: Option<Pat
     fixture.fleet.agents[host].program = program;
     fixture.fleet.start(host)?;
     fixture.fleet.formed().await?;
-    poll_until("all hosts send logs", async || run(fixture, &[]).await.ok().filter(|result| result.code == Some(0)))
-        .await
-        .map(drop)
+    poll_until("all hosts send logs", async || {
+        run(fixture, &[]).await.ok().filter(|result| result.code == Some(0))
+    })
+    .await
+    .map(drop)
 }
 
 /// Checks the lines of a filtered request to h1, and the hosts in its warning.
@@ -180,9 +190,9 @@ async fn filtered(fixture: &TestFleet, filter: &str, shown: &str, unfiltered: &[
     let mut found: Vec<char> = words(&result).chars().collect();
     found.sort_unstable();
     let (named, _) = result.err.split_once(": --since and --until cannot apply").unwrap_or_default();
-    ensure!(result.code == Some(0) && String::from_iter(found) == shown, "{shown} in {result:#?}");
+    ensure!(result.code == Some(0) && String::from_iter(found) == shown, "expected {shown} in {result:#?}");
     let named: BTreeSet<&str> = named.split(", ").collect();
-    ensure!(named.iter().eq(unfiltered), "{unfiltered:?} in {result:#?}");
+    ensure!(named.iter().eq(unfiltered), "expected {unfiltered:?} in {result:#?}");
     Ok(())
 }
 
@@ -200,7 +210,7 @@ async fn logs_stay_readable_through_an_upgrade_and_a_downgrade(release: Released
     filtered(&fixture, "--until", "ab", &["h1", "h2"]).await?;
 
     fixture.serve(&Recipe::good("release-2")).await?;
-    say(&log_of(&fixture, 0, 0)?, "c").await?;
+    log_word(&log_of(&fixture, 0, 0)?, "c").await?;
     append(&log_of(&fixture, 1, 0)?, "say d\n")?;
     filtered(&fixture, "--since", "cd", &["h2"]).await?;
     let time = time_of(&fixture, "c").await?;

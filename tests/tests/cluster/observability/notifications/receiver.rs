@@ -102,9 +102,9 @@ impl Receiver {
         bodies
     }
 
-    pub(crate) async fn gets(&self, words: &str) -> Result<Received> {
-        let found = async || self.all().into_iter().find(|it| it.text.contains(words));
-        poll_until(&format!("a message says {words:?}"), found)
+    pub(crate) async fn gets(&self, expected: &str) -> Result<Received> {
+        let found = async || self.all().into_iter().find(|it| it.text.contains(expected));
+        poll_until(&format!("a message says {expected:?}"), found)
             .await
             .with_context(|| format!("{:#?}", self.distinct()))
     }

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use demo::releases::Recipe;
-use tests::{TestFleet, run_ok, wait_for_output, service_pid, show, run_cli, web, poll_until};
+use tests::{TestFleet, poll_until, run_cli, run_ok, service_pid, show, wait_for_output, web};
 
 pub(crate) struct Site {
     pub(crate) fixture: TestFleet,
@@ -65,7 +65,8 @@ impl Site {
     pub(crate) async fn deploy(&mut self) -> Result<()> {
         self.releases += 1;
         let first = "echo listening; test -n \"$PASSWORD\" || exit 3".into();
-        let source = self.fixture.release(&Recipe { first, ..Recipe::good(&format!("v{}", self.releases)) })?;
+        let source =
+            self.fixture.release(&Recipe { first, ..Recipe::good(&format!("v{}", self.releases)) })?;
         let manifest = "version = 1\n[service.web]\npersistent = [\"storage\"]\n";
         fs::write(Path::new(&source).join("deployinator.toml"), manifest)?;
         self.run(&format!("push {source} --wait")).await?;
@@ -148,7 +149,10 @@ impl Site {
             ensure!(fs::exists(format!("/proc/{pid}/cwd/storage/upload"))?, "host {host} has lost its file");
         }
         for release in 1..=self.releases {
-            ensure!(self.fixture.migrations_of(&format!("v{release}")) == 1, "v{release} did not migrate once");
+            ensure!(
+                self.fixture.migrations_of(&format!("v{release}")) == 1,
+                "v{release} did not migrate once"
+            );
         }
         Ok(())
     }
@@ -233,7 +237,7 @@ impl Site {
         for member in members {
             let identity =
                 fs::read_to_string(self.state(self.fixture.number(&member.host)?).join("identity.json"))?;
-            let (_, state) = member.node.rsplit_once('.').context("a node id")?;
+            let (_, state) = member.node.rsplit_once('.').context("missing node id")?;
             ensure!(identity.replace('-', "").contains(state), "{} has not enrolled again", member.host);
         }
         Ok(())

@@ -3,15 +3,14 @@
 use anyhow::Result;
 use api::v1::{self, transfer_client::TransferClient};
 use demo::trust;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, exit_of};
+use tests::{AgentCommand, TestFleet, exit_of, expect_exit, run_ok};
 use tonic::{Code, transport::Endpoint};
 
 use super::{UPLOADS_ONLY, has, last_pushed, release, started};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn upload_is_hidden_from_other_services()
--> Result<()> {
+async fn upload_is_hidden_from_other_services() -> Result<()> {
     let fixture = TestFleet::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[0].config)
         .replace("[service.web]", &format!("[service.api]\n[service.web]\n{UPLOADS_ONLY}"))?;

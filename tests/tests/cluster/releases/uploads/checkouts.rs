@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Result;
-use tests::{TestFleet, run_ok, expect_exit};
+use tests::{TestFleet, expect_exit, run_ok};
 
 use super::{fleet, last_pushed, release, started};
 
@@ -17,7 +17,7 @@ async fn staged(fixture: &TestFleet, host: usize, path: &str) -> Result<PathBuf>
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn excluded_files_reach_no_host() -> Result<()> {
+async fn excluded_files_are_not_uploaded() -> Result<()> {
     let fixture = started(TestFleet::new(2).await?).await?;
     let root = release(&fixture, "release-1", 0)?;
     fs::create_dir(format!("{root}/.git"))?;

@@ -4,7 +4,9 @@ use std::{net::SocketAddr, process::Stdio};
 
 use anyhow::{Context, Result};
 use localbalancer::Faults;
-use tests::{Disk, WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, wait_for_output, with_own_mounts, poll_until};
+use tests::{
+    Disk, TestFleet, WAIT_TIMEOUT, expect_exit, poll_until, run_ok, wait_for_output, with_own_mounts,
+};
 use tokio::{
     io::{AsyncReadExt as _, copy},
     net::{TcpListener, TcpStream},
@@ -33,7 +35,7 @@ pub(super) fn push(fixture: &TestFleet, root: &str, agents: &[SocketAddr]) -> Re
     Ok(command.kill_on_drop(true).spawn()?)
 }
 
-async fn succeeds(push: Child) -> Result<String> {
+async fn wait_for_success(push: Child) -> Result<String> {
     let output = timeout(2 * WAIT_TIMEOUT, push.wait_with_output()).await??;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;
     assert!(output.status.success(), "{text}");
@@ -42,7 +44,7 @@ async fn succeeds(push: Child) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
+async fn upload_resumes_after_disconnect_and_on_rerun() -> Result<()> {
     let fixture = fleet(1).await?;
     let root = release(&fixture, "release-1", 6)?;
     let proxy = TcpListener::bind("127.0.0.1:0").await?;
@@ -69,7 +71,7 @@ async fn upload_fails_over_when_its_host_dies() -> Result<()> {
     forward(&proxy, fixture.fleet.agents[0].address, 500_000).await?;
     fixture.fleet.kill(0)?;
     drop(proxy);
-    let text = succeeds(push).await?;
+    let text = wait_for_success(push).await?;
     let id = last_pushed(&fixture, 1).await?.id;
     assert!(text.contains("files to h2") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
     Ok(())
@@ -84,11 +86,18 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
         let mut fixture = started(fixture).await?;
         let root = release(&fixture, "release-1", 1)?;
         disks[1..].iter().try_for_each(|disk| disk.fill_leaving(30 << 20))?;
-        expect_exit(&fixture, &[], 1, &format!("push {root}"), (69, "upload to h2: the state directory needs"))
-            .await?;
+        expect_exit(
+            &fixture,
+            &[],
+            1,
+            &format!("push {root}"),
+            (69, "upload to h2: the state directory needs"),
+        )
+        .await?;
         assert_eq!(fixture.history_at(0).await?, []);
 
-        let mut aborted = push(&fixture, &release(&fixture, "release-0", 1)?, &[fixture.fleet.agents[0].address])?;
+        let mut aborted =
+            push(&fixture, &release(&fixture, "release-0", 1)?, &[fixture.fleet.agents[0].address])?;
         poll_until("the push is recorded", async || last_pushed(&fixture, 1).await.ok()).await?;
         run_ok(&fixture, &[0], "abort").await?;
         assert_eq!(timeout(WAIT_TIMEOUT, aborted.wait()).await??.code(), Some(1));
@@ -103,7 +112,7 @@ async fn upload_handles_full_disks_and_a_lost_copy() -> Result<()> {
         assert!(push.try_wait()?.is_none(), "one copy is not enough");
         fixture.fleet.kill(0)?;
         disks[1..].iter_mut().try_for_each(Disk::repair)?;
-        let text = succeeds(push).await?;
+        let text = wait_for_success(push).await?;
         assert!(text.contains("uploading again") && has(&fixture, 1, &id) && has(&fixture, 2, &id), "{text}");
         Ok(())
     })

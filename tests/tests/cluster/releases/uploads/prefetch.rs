@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result};
 use api::v1;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, poll_until};
+use tests::{AgentCommand, TestFleet, expect_exit, poll_until, run_ok};
 use tokio::net::TcpListener;
 
 use super::{
@@ -39,8 +39,9 @@ async fn has_pieces(fixture: &TestFleet, host: usize) -> Result<()> {
 #[ignore = "slow"]
 async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
     let fixture = TestFleet::with_service_config(4, UPLOADS_ONLY).await?;
-    let daemon =
-        |fixture: &TestFleet, host: usize| AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[host].config);
+    let daemon = |fixture: &TestFleet, host: usize| {
+        AgentCommand::new(fixture.agent_program(), &fixture.fleet.agents[host].config)
+    };
     daemon(&fixture, 2).replace(UPLOADS_ONLY, "sources = ['/srv/releases/']\n")?;
     let fixture = started(fixture).await?;
     daemon(&fixture, 3).replace("[service.web]", "[service.api]")?;
@@ -52,7 +53,7 @@ async fn only_eligible_hosts_prefetch_and_only_once() -> Result<()> {
     upload_half(&fixture, &root).await?;
     has_pieces(&fixture, 1).await?;
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;
-    let source = log.split('"').find(|word| word.starts_with("upload://")).context("an audit line")?;
+    let source = log.split('"').find(|word| word.starts_with("upload://")).context("missing audit line")?;
     let push_unfinished =
         v1::PushRequest { service: "web".into(), source: source.into(), ..Default::default() };
     let mut client = tests::client(fixture.fleet.agents[0].address).await?;
@@ -87,7 +88,7 @@ async fn abandoned_upload_does_not_block_another() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn dry_run_reaches_no_other_host() -> Result<()> {
+async fn dry_run_upload_is_not_replicated() -> Result<()> {
     let fixture = fleet(2).await?;
     run_ok(&fixture, &[0], &format!("push {} --dry-run", release(&fixture, "release-1", 6)?)).await?;
     run_ok(&fixture, &[0], &format!("push {} --wait", release(&fixture, "release-2", 1)?)).await?;

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use anyhow::Result;
-use tests::{run_ok, poll_until};
+use tests::{poll_until, run_ok};
 
 use super::{fleet, has, last_pushed, release};
 
@@ -14,8 +14,7 @@ fn damage(file: &Path) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
-async fn repeated_push_repairs_damaged_and_missing_copies() -> Result<()>
-{
+async fn repeated_push_repairs_damaged_and_missing_copies() -> Result<()> {
     let fixture = fleet(2).await?;
     let root = release(&fixture, "release-1", 1)?;
     run_ok(&fixture, &[0], &format!("push {root} --wait")).await?;

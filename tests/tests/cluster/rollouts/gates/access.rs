@@ -6,7 +6,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use api::v1;
-use tests::{AgentCommand, TestFleet, by, client, run_ok, expect_exit, wait_for_output};
+use tests::{AgentCommand, TestFleet, by, client, expect_exit, run_ok, wait_for_output};
 use tonic::Code;
 
 use super::fixture::{hosts_on, push, start};
@@ -25,7 +25,13 @@ fn policy_file(fixture: &TestFleet, name: &str, text: &str) -> Result<String> {
 }
 
 /// Runs a command as this person, with a key that no earlier command has used.
-async fn run_as(fixture: &TestFleet, name: &str, agent: usize, arguments: &str, end: (i32, &str)) -> Result<()> {
+async fn run_as(
+    fixture: &TestFleet,
+    name: &str,
+    agent: usize,
+    arguments: &str,
+    end: (i32, &str),
+) -> Result<()> {
     let result = expect_exit(fixture, &fixture.person(name)?, agent, arguments, end).await;
     fs::remove_dir_all(fixture.dir().join(name))?;
     result.map(drop).with_context(|| format!("as {name}"))
@@ -66,7 +72,7 @@ async fn overrides_freezes_and_quarantines_need_an_operator() -> Result<()> {
         run_as(&fixture, "web-ops", other, arguments, (0, "")).await?;
     }
     let opened = fixture.history_at(other).await?.remove(0).overrides.remove(0);
-    let caller = opened.by.and_then(|by| by.caller).context("a caller")?;
+    let caller = opened.by.and_then(|by| by.caller).context("missing caller")?;
     assert_eq!((opened.gate.as_str(), caller.name.as_str()), ("freeze", "web-ops"));
     run_as(&fixture, "ci", other, back, (5, "operator")).await?;
     assert_eq!(hosts_on(&fixture, &first).await?, 0);
@@ -111,7 +117,8 @@ async fn approvals_count_distinct_authenticated_users() -> Result<()> {
     fixture.all_on(&first).await?;
     run_as(&fixture, "eve", other, &push_second, (3, "0 of 2")).await?;
     run_as(&fixture, "bob", other, approve, (5, "no longer under way")).await?;
-    let approve = format!("approve r{} --service web", fixture.wait_for_hold("gate_approval").await?.rollout());
+    let approve =
+        format!("approve r{} --service web", fixture.wait_for_hold("gate_approval").await?.rollout());
     run_as(&fixture, "ci", other, &approve, (5, "ci is the pusher")).await?;
     run_as(&fixture, "web-ops", other, "abort web --leave", (0, "")).await
 }
@@ -231,5 +238,7 @@ async fn ban_revokes_approvals_and_lists_pending_requests() -> Result<()> {
     run_as(&fixture, "bob", 0, &approve, (0, "")).await?;
     expect_exit(&fixture, &[], 0, "ban add --person bob", (0, "approved gate review (revoked)")).await?;
     run_as(&fixture, "eve", 0, &approve, (0, "1 of 2")).await?;
-    expect_exit(&fixture, &[], 0, "ban add --person ci", (0, "deployinator abort --service web")).await.map(drop)
+    expect_exit(&fixture, &[], 0, "ban add --person ci", (0, "deployinator abort --service web"))
+        .await
+        .map(drop)
 }

@@ -7,7 +7,9 @@ use std::fs;
 use anyhow::Result;
 use demo::releases::Recipe;
 use rustix::process::Signal;
-use tests::{AgentCommand, TestFleet, alarm_is_unknown, run_ok, push_with_policy, wait_for_output, run_cli, poll_until};
+use tests::{
+    AgentCommand, TestFleet, alarm_is_unknown, poll_until, push_with_policy, run_cli, run_ok, wait_for_output,
+};
 
 use self::server::Server;
 
@@ -189,8 +191,10 @@ async fn program_alarm_rolls_back_only_on_exit_code_1() -> Result<()> {
     )?;
     alarm_is_unknown(&fixture, "exited with code 2: web/errors/h1/h2 h3").await?;
 
-    poll_until("all hosts vote", async || tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == 3))
-        .await?;
+    poll_until("all hosts vote", async || {
+        tests::show(&fixture, 0).await.ok().filter(|it| it.voters.len() == 3)
+    })
+    .await?;
     let leader = fixture.leader().await?;
     fixture.fleet.kill(leader)?;
     fixture.wait_for_new_leader(leader).await?;

@@ -2,18 +2,21 @@
 
 use anyhow::Result;
 use serde_json::Value;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output};
+use tests::{TestFleet, expect_exit, run_ok, wait_for_output};
 
 use super::fixture::{add_host, hosts_on, push, replace_leader, start};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn two_person_approval_survives_failover() -> Result<()> {
-    let mut fixture = TestFleet::headless(3, "[people.bob]\nrole = 'deployer'\n[people.eve]\nrole = 'deployer'\n")?;
+    let mut fixture =
+        TestFleet::headless(3, "[people.bob]\nrole = 'deployer'\n[people.eve]\nrole = 'deployer'\n")?;
     let first = start(&mut fixture).await?;
     fixture.set_policy("wave = 1\n[[gate]]\nname = 'review'\nat = 'wave'\napprovals = 2").await?;
-    let held = expect_exit(&fixture, &[], 0, &push(&fixture, "second", "--until held")?, (3, "0 of 2")).await?;
-    let approve = format!("approve r{} --service web", fixture.wait_for_hold("gate_approval").await?.rollout());
+    let held =
+        expect_exit(&fixture, &[], 0, &push(&fixture, "second", "--until held")?, (3, "0 of 2")).await?;
+    let approve =
+        format!("approve r{} --service web", fixture.wait_for_hold("gate_approval").await?.rollout());
     assert!(held.contains(&format!("deployinator {approve}")), "{held}");
     expect_exit(&fixture, &[], 0, &approve, (5, "pusher")).await?;
     expect_exit(&fixture, &fixture.person("bob")?, 1, &approve, (0, "")).await?;

@@ -1,7 +1,7 @@
 //! The operations that a freeze blocks and allows.
 
 use anyhow::Result;
-use tests::{TestFleet, run_ok, expect_exit, wait_for_output};
+use tests::{TestFleet, expect_exit, run_ok, wait_for_output};
 
 use super::fixture::{add_host, hosts_on, push, replace_leader, start};
 
@@ -17,7 +17,8 @@ async fn freeze_holds_pushes_but_allows_maintenance() -> Result<()> {
     run_ok(&fixture, &[0], "rollback web --wait").await?;
 
     expect_exit(&fixture, &[], 0, &push(&fixture, "third", "--dry-run")?, (3, "incident-4711")).await?;
-    expect_exit(&fixture, &[], 0, &push(&fixture, "third", "--until held")?, (3, "deployinator thaw")).await?;
+    expect_exit(&fixture, &[], 0, &push(&fixture, "third", "--until held")?, (3, "deployinator thaw"))
+        .await?;
     run_ok(&fixture, &[0], "hosts drain h2 --wait").await?;
     run_ok(&fixture, &[0], "hosts admit h2 --wait").await?;
     assert_eq!(add_host(&mut fixture).await?, first);

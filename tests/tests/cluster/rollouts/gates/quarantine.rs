@@ -1,7 +1,7 @@
 //! Releases that an operator quarantines.
 
 use anyhow::{Context as _, Result};
-use tests::{TestFleet, run_ok, expect_exit};
+use tests::{TestFleet, expect_exit, run_ok};
 
 use super::fixture::{hosts_on, push, start};
 
@@ -56,7 +56,7 @@ async fn quarantine_defaults_to_the_serving_release() -> Result<()> {
 
     expect_exit(&fixture, &[], 0, &push_third, (3, "review")).await?;
     let newest = fixture.history_at(0).await?.into_iter().max_by_key(|it| it.id);
-    let third = newest.and_then(|it| it.target).context("the waiting release")?.id;
+    let third = newest.and_then(|it| it.target).context("missing waiting release")?.id;
     run_ok(&fixture, &[0], &format!("rollback --from {third} --quarantine --reason same-defect")).await?;
     expect_exit(&fixture, &[], 0, &push_third, (5, "same-defect")).await.map(drop)
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result};
 use demo::releases::Recipe;
-use tests::{AgentCommand, TestFleet, code_block, code_blocks, run_ok, expect_exit, wait_for_output};
+use tests::{AgentCommand, TestFleet, code_block, code_blocks, expect_exit, run_ok, wait_for_output};
 
 use super::fixture::{hosts_on, push, start};
 
@@ -24,7 +24,7 @@ async fn closed_window_holds_all_but_the_overridden_push() -> Result<()> {
     let mut fixture = TestFleet::headless(1, "")?;
     fixture.set_clocks("2026-12-22 10:00:00")?;
     let first = start(&mut fixture).await?;
-    let (office_hours, _) = code_blocks(GUIDE, "Set up")[1].split_once("\n\n").context("a gate")?;
+    let (office_hours, _) = code_blocks(GUIDE, "Set up")[1].split_once("\n\n").context("missing gate")?;
     fixture.set_policy(office_hours).await?;
     expect_exit(&fixture, &[], 0, &push(&fixture, "fix", "--dry-run")?, (0, CLOSED)).await?;
     run_ok(&fixture, &[0], &push(&fixture, "fix", "")?).await?;
@@ -66,7 +66,7 @@ async fn newest_channel_release_starts_when_window_opens() -> Result<()> {
         run_ok(&fixture, &[0], "watch").await?;
         assert_eq!(["older", "newer"].map(|name| fixture.migrations_of(name)), [0, 1]);
         let events = fixture.events_at(0).await?;
-        let wave = events.iter().rfind(|it| it.kind == "wave_started").context("a wave")?;
+        let wave = events.iter().rfind(|it| it.kind == "wave_started").context("missing wave")?;
         assert_eq!(wave.at_ms / 60_000 % 60, 0, "the wave did not start on the hour");
     }
     Ok(())

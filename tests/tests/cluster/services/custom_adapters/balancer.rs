@@ -7,7 +7,7 @@ use demo::{
     fleet::{BESIDE_PORT, SERVICE_PORT},
     releases::Recipe,
 };
-use tests::{AgentCommand, TestFleet, run_ok, policy, wait_for_output, service_pids, poll_until};
+use tests::{AgentCommand, TestFleet, policy, poll_until, run_ok, service_pids, wait_for_output};
 
 use super::install;
 
@@ -60,7 +60,7 @@ async fn new_instances_join_before_old_ones_leave() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn broken_program_is_reported_and_stops_no_host() -> Result<()> {
+async fn broken_program_is_reported_without_stopping_hosts() -> Result<()> {
     let fixture = serving(2, "").await?;
     let pids = || fixture.fleet.agents.iter().map(service_pids).collect::<Vec<_>>();
     let before = (pids(), changes(&fixture));

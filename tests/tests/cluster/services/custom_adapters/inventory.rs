@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result};
 use api::v1::{self, HostPhase};
 use demo::releases::Recipe;
-use tests::{AgentCommand, WAIT_TIMEOUT, TestFleet, client, run_ok, host, policy, run_cli, web, poll_until};
+use tests::{AgentCommand, TestFleet, WAIT_TIMEOUT, client, host, policy, poll_until, run_cli, run_ok, web};
 
 use super::install;
 
@@ -18,8 +18,8 @@ async fn set_up(hosts: usize) -> Result<TestFleet> {
     let fixture = TestFleet::new(hosts).await?;
     for agent in &fixture.fleet.agents {
         let text = fs::read_to_string(&agent.config)?;
-        let (before, rest) = text.split_once("kind = \"static\"").context("a static inventory")?;
-        let (_, after) = rest.split_once("\n]\n").context("the end of its hosts")?;
+        let (before, rest) = text.split_once("kind = \"static\"").context("missing static inventory")?;
+        let (_, after) = rest.split_once("\n]\n").context("missing end of the host list")?;
         let keys =
             format!("kind = 'program'\ncommand = [{:?}]\npoll = '5s'\ntimeout = '2s'\n", program(&fixture));
         fs::write(&agent.config, [before, &keys, after].concat())?;
@@ -41,9 +41,10 @@ fn all_except(fixture: &TestFleet, except: Option<usize>) -> String {
     numbers.map(|number| line(fixture, number, "present")).collect()
 }
 
-async fn until_status_says(fixture: &TestFleet, at: usize, words: &str) -> Result<()> {
-    let says = async || run_cli(fixture, &[at], "status").await.ok().filter(|(_, output)| output.contains(words));
-    poll_until(&format!("status says {words:?}"), says).await.map(drop)
+async fn wait_for_status_text(fixture: &TestFleet, at: usize, expected: &str) -> Result<()> {
+    let has_text =
+        async || run_cli(fixture, &[at], "status").await.ok().filter(|(_, output)| output.contains(expected));
+    poll_until(&format!("status says {expected:?}"), has_text).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,13 +105,13 @@ async fn only_explicit_termination_frees_a_slot() -> Result<()> {
         (format!("{terminated}sleep 600"), "or raise inventory.timeout".into()),
     ] {
         install(&program(&fixture), &text).await?;
-        until_status_says(&fixture, witness, &cause).await?;
+        wait_for_status_text(&fixture, witness, &cause).await?;
         let is_logged =
             |agent: &demo::fleet::Agent| fs::read_to_string(&agent.log).is_ok_and(|log| log.contains(&cause));
         assert!(fixture.fleet.agents.iter().any(is_logged), "{cause}");
         let status = fixture.wait_at(witness, "the agent answers", |status| web(status).is_some()).await?;
-        let web = web(&status).context("the service")?;
-        assert_eq!(web.slots.as_ref().context("slots")?.holders, std::slice::from_ref(&holder), "{cause}");
+        let web = web(&status).context("missing service")?;
+        assert_eq!(web.slots.as_ref().context("missing slots")?.holders, std::slice::from_ref(&holder), "{cause}");
         let serving = web.hosts.iter().filter(|host| host.availability() == v1::Availability::In);
         assert_eq!((web.hosts.len(), serving.count()), (3, 2), "{cause}");
     }
@@ -135,7 +136,10 @@ async fn saved_fleet_tracks_hosts_and_first_secret_warns() -> Result<()> {
     fs::write(&secrets, "TOKEN=made-up-value\n")?;
     let import = format!("secrets import {} --stage --service web", secrets.display());
     assert!(run_ok(&fixture, &[0], &import).await?.contains("secrets grant --future-hosts --service web"));
-    assert!(!run_ok(&fixture, &[0], &import).await?.contains("--future-hosts"), "only the first import warns");
+    assert!(
+        !run_ok(&fixture, &[0], &import).await?.contains("--future-hosts"),
+        "only the first import should warn"
+    );
 
     run_ok(&fixture, &[], &format!("fleets add prod --agent {}", fixture.fleet.agents[0].address)).await?;
     run_ok(&fixture, &[], "--fleet prod status").await?;

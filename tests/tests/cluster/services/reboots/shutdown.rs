@@ -6,7 +6,7 @@ use anyhow::Result;
 use api::v1::HostPhase;
 use demo::{fleet::SERVICE, releases::Recipe};
 use localbalancer::TargetState;
-use tests::{RolloutUnderLoad, WAIT_TIMEOUT, TestFleet, policy, service_pids, poll_until};
+use tests::{RolloutUnderLoad, TestFleet, WAIT_TIMEOUT, policy, poll_until, service_pids};
 use tokio::{process::Command, time::timeout};
 
 use super::{completed, serves_without_agent};

@@ -16,7 +16,7 @@ const EMPTY_HASH: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca49599
 
 fn call(method: Method, path: &str, query: &str, headers: &[(&str, &str)]) -> Call {
     let header = |(name, value): &(&str, &str)| {
-        (name.parse::<HeaderName>().expect("a name"), value.parse().expect("a value"))
+        (name.parse::<HeaderName>().expect("missing name"), value.parse().expect("missing value"))
     };
     let headers: HeaderMap = headers.iter().map(header).collect();
     let path = path.to_owned();
@@ -96,7 +96,7 @@ fn signatures_match_the_sigv4_test_suite() {
 /// A request for an object, signed with this secret at this moment.
 fn signed_get(key: &Key, secret: &str, at: SystemTime) -> Call {
     let date = time::basic(at);
-    let token = key.token().expect("a token");
+    let token = key.token().expect("missing token");
     let headers = [
         ("host", "s3"),
         ("range", "bytes=0-9"),
@@ -112,7 +112,7 @@ fn signed_get(key: &Key, secret: &str, at: SystemTime) -> Call {
         key.id,
         &date[..8],
     );
-    call.headers.insert(AUTHORIZATION, authorization.parse().expect("a value"));
+    call.headers.insert(AUTHORIZATION, authorization.parse().expect("missing value"));
     call
 }
 
@@ -123,7 +123,7 @@ fn check_rejects_wrong_secret_and_modified_requests() {
     let account = "123456789012".to_owned();
     let name = "i-1".to_owned();
     let owner = Owner { account, role: Some("host".to_owned()), name };
-    let key = Keys::default().issue(&owner, hour, Duration::ZERO).expect("a key");
+    let key = Keys::default().issue(&owner, hour, Duration::ZERO).expect("missing key");
     let good = || signed_get(&key, &key.secret(), now);
     let verify =
         |call: &Call| check(call, &key, now).map_err(|api_error| (api_error.status.as_u16(), api_error.code));
@@ -139,7 +139,7 @@ fn check_rejects_wrong_secret_and_modified_requests() {
         ("authorization", "AWS4-HMAC-SHA256 Credential=AKID", (400, "AuthorizationHeaderMalformed")),
     ] {
         let mut changed = good();
-        changed.headers.insert(name, value.parse().expect("a value"));
+        changed.headers.insert(name, value.parse().expect("missing value"));
         assert_eq!(verify(&changed), Err(api_error), "{name}: {value}");
     }
     let another = Call { path: "/releases/a".to_owned(), ..good() };

@@ -21,7 +21,7 @@ fn presigned(key: &Key, secret: &str, at: SystemTime, extra_query: &str) -> Call
          &X-Amz-Security-Token={}&X-Amz-SignedHeaders=host",
         key.id,
         &date[..8],
-        key.token().expect("a token"),
+        key.token().expect("missing token"),
     );
     let call = Call {
         service: Service::Sts,
@@ -30,7 +30,7 @@ fn presigned(key: &Key, secret: &str, at: SystemTime, extra_query: &str) -> Call
         method: Method::GET,
         path: "/".to_owned(),
         query,
-        headers: HeaderMap::from_iter([(hyper::header::HOST, "sts".parse().expect("a value"))]),
+        headers: HeaderMap::from_iter([(hyper::header::HOST, "sts".parse().expect("missing value"))]),
         body: Bytes::new(),
     };
     let signature = signature(&call, "host", &date, [REGION, "sts"], secret);

@@ -120,7 +120,7 @@ fn step(fragment: Fragment) -> Result<Step> {
     if let Some(act) = act {
         return Ok(Step::Act(act));
     }
-    let name = name.context("a step without a name")?;
+    let name = name.context("step has no name")?;
     let service = service.with_context(|| format!("{name}: no service"))?;
     let ask = match (form, request.as_deref().and_then(|request| request.split_once(' '))) {
         (Some(form), None) => RequestSpec::Form(form),

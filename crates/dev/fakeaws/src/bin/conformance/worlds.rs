@@ -184,7 +184,7 @@ impl World {
 
     /// Applies an action such as `stop one`, through the backend's own API.
     pub(crate) async fn act(&self, act: &str) -> Result<()> {
-        let (verb, name) = act.split_once(' ').context("an act is a verb and a name")?;
+        let (verb, name) = act.split_once(' ').context("expected a verb and a name")?;
         let id = self.names.get(name).with_context(|| format!("unknown name {name}"))?;
         if verb == "register" {
             return self.register(id).await;
@@ -293,7 +293,7 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
     command.env_clear().env("PATH", "/usr/bin:/bin").env("AWS_EC2_METADATA_DISABLED", "true");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
-    let mut lines = BufReader::new(child.stderr.take().context("moto's stderr")?).lines();
+    let mut lines = BufReader::new(child.stderr.take().context("missing moto's stderr")?).lines();
     let mut output = Vec::new();
     let found = tokio::time::timeout(DEADLINE, async {
         while let Some(line) = lines.next_line().await? {
@@ -302,7 +302,7 @@ async fn start_moto(python: &Path) -> Result<(Child, String)> {
             }
             output.push(line);
         }
-        bail!("moto ended: {}", output.join("\n"))
+        bail!("moto exited: {}", output.join("\n"))
     });
     let url = found.await.with_context(|| format!("moto did not start within {DEADLINE:?}"))??;
     // moto keeps logging, and would block on a full pipe.

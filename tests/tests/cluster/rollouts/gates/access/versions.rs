@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use demo::programs::Released;
-use tests::{WAIT_TIMEOUT, TestFleet, run_ok, expect_exit, for_each_release, wait_for_output, poll_until};
+use tests::{TestFleet, WAIT_TIMEOUT, expect_exit, for_each_release, poll_until, run_ok, wait_for_output};
 
 use super::{REVIEW, policy_file, push, start};
 
@@ -25,7 +25,7 @@ async fn old_cli(
     Ok(())
 }
 
-async fn old_cli_drops_no_key_and_waits_at_gates(release: Released) -> Result<()> {
+async fn old_cli_preserves_policy_keys_and_waits_at_gates(release: Released) -> Result<()> {
     let mut fixture = TestFleet::plaintext(1).await?;
     start(&mut fixture).await?;
     let plain = policy_file(&fixture, "plain", "")?;
@@ -75,6 +75,6 @@ async fn old_agent_makes_the_fleet_refuse_new_features(release: Released) -> Res
 
 for_each_release!(
     below level 3:
-    old_cli_drops_no_key_and_waits_at_gates,
+    old_cli_preserves_policy_keys_and_waits_at_gates,
     old_agent_makes_the_fleet_refuse_new_features
 );
