@@ -81,7 +81,7 @@ async fn port_closed_during_soak_rolls_back() -> Result<()> {
         "{ended:#?}{}",
         watch.seen()
     );
-    let failed = watch.events.iter().find(|event| event.kind == "host_failed").context("missing host failed")?;
+    let failed = watch.events.iter().find(|event| event.kind == "host_failed").context("no host failed")?;
     let reasons = ["the probe failed again after it had passed", "left service while soaking"];
     assert!(reasons.iter().any(|reason| failed.text.contains(reason)), "{failed:#?}");
     let release = first.release.context("missing release")?.id;
