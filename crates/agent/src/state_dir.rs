@@ -318,14 +318,14 @@ mod tests {
     fn modes_do_not_depend_on_the_umask() {
         for umask in ["077", "000"] {
             // All threads share one umask, so another process runs the test above.
-            let mut other = std::process::Command::new("sh");
-            other.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
-            other
+            let mut command = std::process::Command::new("sh");
+            command.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
+            command
                 .arg(std::env::current_exe().unwrap())
                 .args(["--exact", "state_dir::tests::other_users_can_read_only_releases"]);
-            let ran = other.output().unwrap();
-            let stdout = String::from_utf8_lossy(&ran.stdout);
-            assert!(ran.status.success() && stdout.contains("1 passed"), "{umask}: {stdout}");
+            let output = command.output().unwrap();
+            let stdout = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success() && stdout.contains("1 passed"), "{umask}: {stdout}");
         }
     }
 

@@ -129,35 +129,35 @@ fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-fn pids(seen: &Observation) -> Vec<u32> {
+fn pids(observation: &Observation) -> Vec<u32> {
     let pid = |process: &Process| match process {
         Process::Running { pid, .. } => Some(*pid),
         Process::Stopped | Process::Exited { .. } => None,
     };
-    seen.instances.iter().filter_map(pid).collect()
+    observation.instances.iter().filter_map(pid).collect()
 }
 
-fn runs(seen: &Observation) -> bool {
-    matches!(seen.process, Process::Running { .. })
+fn is_running(observation: &Observation) -> bool {
+    matches!(observation.process, Process::Running { .. })
 }
 
 #[tokio::test]
 async fn instances_survive_agent_and_interrupted_work_resumes() {
     let fixture = Fixture::new();
-    let seen = fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap();
-    let first = pids(&seen);
-    assert_eq!(first.len(), 3, "{seen:?}");
+    let observation = fixture.agent(3).start(&fixture.launch(1, "a")).await.unwrap();
+    let first = pids(&observation);
+    assert_eq!(first.len(), 3, "{observation:?}");
     let expected: BTreeSet<String> = (0..3).map(|n| format!("{n} at {}", 8080 + n)).collect();
     assert_eq!(fixture.wait_for_starts("a", 3).await, expected);
 
     // The agent crashed after the first of three stops. The next agent sees a running service, and stops it.
     fixture.keeper(0).stop(fence(2), GRACE).await.unwrap();
     let agent = fixture.agent(3);
-    let seen = agent.observe().await.unwrap();
-    assert!(runs(&seen) && pids(&seen) == first[1..], "{seen:?}");
+    let observation = agent.observe().await.unwrap();
+    assert!(is_running(&observation) && pids(&observation) == first[1..], "{observation:?}");
     agent.start(&fixture.launch(2, "b")).await.expect_err("the old release is still running");
-    let seen = agent.stop(fence(2), GRACE).await.unwrap();
-    assert_eq!((seen.process, pids(&agent.observe().await.unwrap())), (Process::Stopped, vec![]));
+    let observation = agent.stop(fence(2), GRACE).await.unwrap();
+    assert_eq!((observation.process, pids(&agent.observe().await.unwrap())), (Process::Stopped, vec![]));
 
     // The agent crashed after the second of three starts. The next agent sees an incomplete start, and completes it.
     for number in [0, 2] {
@@ -169,11 +169,11 @@ async fn instances_survive_agent_and_interrupted_work_resumes() {
         fixture.keeper(number).start(&launch).await.unwrap();
     }
     let agent = fixture.agent(3);
-    let seen = agent.observe().await.unwrap();
-    let two = pids(&seen);
-    assert!(!runs(&seen) && two.len() == 2, "{seen:?}");
-    let seen = agent.start(&fixture.launch(2, "b")).await.unwrap();
-    assert!(runs(&seen) && two.iter().all(|pid| pids(&seen).contains(pid)), "{seen:?}");
+    let observation = agent.observe().await.unwrap();
+    let two = pids(&observation);
+    assert!(!is_running(&observation) && two.len() == 2, "{observation:?}");
+    let observation = agent.start(&fixture.launch(2, "b")).await.unwrap();
+    assert!(is_running(&observation) && two.iter().all(|pid| pids(&observation).contains(pid)), "{observation:?}");
     assert_eq!(fixture.wait_for_starts("b", 3).await, expected, "each was started once, at its own port");
 }
 
@@ -181,27 +181,27 @@ async fn instances_survive_agent_and_interrupted_work_resumes() {
 async fn crashed_instance_is_reported_and_restarted_alone() {
     let fixture = Fixture::new();
     let agent = fixture.agent(2);
-    let seen = agent.start(&fixture.launch(1, "a")).await.unwrap();
-    let before = pids(&seen);
+    let observation = agent.start(&fixture.launch(1, "a")).await.unwrap();
+    let before = pids(&observation);
     let pid = Pid::from_raw(before[1].cast_signed()).unwrap();
-    let change = seen.change;
+    let change = observation.change;
     kill_process(pid, Signal::KILL).unwrap();
     let wait = tokio::time::timeout(TIMEOUT, agent.changed(change));
-    let seen = wait.await.expect("the exit should be reported").unwrap();
-    assert!(matches!(seen.process, Process::Exited { exit: Exit::Signal(9), .. }), "{seen:?}");
-    assert_eq!(pids(&seen), before[..1]);
+    let observation = wait.await.expect("the exit should be reported").unwrap();
+    assert!(matches!(observation.process, Process::Exited { exit: Exit::Signal(9), .. }), "{observation:?}");
+    assert_eq!(pids(&observation), before[..1]);
 
-    let mut seen = agent.keep_running(fence(1), true).await.unwrap();
+    let mut observation = agent.keep_running(fence(1), true).await.unwrap();
     let deadline = Instant::now() + TIMEOUT;
-    while !runs(&seen) {
+    while !is_running(&observation) {
         assert!(
             Instant::now() < deadline,
-            "deadline has elapsed: waited {TIMEOUT:?} until it runs again: {seen:?}"
+            "deadline has elapsed: waited {TIMEOUT:?} until it runs again: {observation:?}"
         );
-        seen = agent.changed(seen.change).await.unwrap();
+        observation = agent.changed(observation.change).await.unwrap();
     }
-    assert!(matches!(seen.process, Process::Running { restarts: 1, .. }), "{seen:?}");
-    assert!(pids(&seen)[0] == before[0] && pids(&seen)[1] != before[1], "{seen:?}");
+    assert!(matches!(observation.process, Process::Running { restarts: 1, .. }), "{observation:?}");
+    assert!(pids(&observation)[0] == before[0] && pids(&observation)[1] != before[1], "{observation:?}");
 }
 
 #[tokio::test]
@@ -211,8 +211,8 @@ async fn scale_down_stops_old_instances_first() {
     let agent = fixture.agent(1);
     assert_eq!(pids(&agent.observe().await.unwrap()), three, "a new count must not affect running instances");
     agent.stop(fence(2), GRACE).await.unwrap();
-    let seen = agent.start(&fixture.launch(2, "b")).await.unwrap();
-    assert!(runs(&seen) && seen.instances.is_empty(), "{seen:?}");
+    let observation = agent.start(&fixture.launch(2, "b")).await.unwrap();
+    assert!(is_running(&observation) && observation.instances.is_empty(), "{observation:?}");
     let is_gone = |pid: &u32| !Path::new(&format!("/proc/{pid}")).exists();
     assert!(three.iter().all(is_gone), "the old instances should be gone");
     fixture.wait_for_starts("b", 1).await;

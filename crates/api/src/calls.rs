@@ -290,8 +290,8 @@ mod tests {
     fn documented_call_table_is_current() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/api.md");
         let text = fs::read_to_string(&path).unwrap();
-        let (before, rest) = text.split_once("<!-- calls -->\n").expect("start marker");
-        let (shown, after) = rest.split_once("<!-- end -->").expect("end marker");
+        let (before, rest) = text.split_once("<!-- calls -->\n").expect("missing start marker");
+        let (shown, after) = rest.split_once("<!-- end -->").expect("missing end marker");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             let page = page();
             fs::write(&path, format!("{before}<!-- calls -->\n{page}<!-- end -->{after}")).unwrap();

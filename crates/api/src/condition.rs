@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_waits_for_a_grant_raises_an_alarm() {
+    fn host_awaiting_secrets_grant_degrades_service() {
         let grant = v1::Remedy { call: "GrantSecrets".into(), host: Some("h2".into()), ..Default::default() };
         let service = ServiceStatus {
             hosts: vec![host("in"), HostStatus { host: "h2".into(), ..host("new") }],
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hosts_that_should_serve_and_do_not_raise_an_alarm() {
+    fn capacity_counts_only_hosts_expected_to_serve() {
         for (hosts, expected) in [
             ("in changing drained new", "OK, 1 of 2 in service"),
             ("changing", "OK, 0 of 1 in service"),

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_revision_lies_after_all_its_events() {
+    fn bare_revision_sorts_after_its_events() {
         assert!("42.9".parse::<Cursor>().unwrap() < "42".parse().unwrap());
         assert!("42".parse::<Cursor>().unwrap() < "43.0".parse().unwrap());
     }

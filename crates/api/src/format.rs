@@ -136,14 +136,14 @@ mod tests {
 
     #[test]
     fn a_system_keeps_its_whole_host_name() {
-        for (name, wanted) in [
+        for (name, expected) in [
             ("nixos-system-database-2-25.05.20250601.abcdef0", "nixos-system-database-2"),
             ("nixos-system-database-2", "nixos-system-database-2"),
             ("deployinator-index.json", "deployinator-index"),
         ] {
             assert_eq!(
                 short(&format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{name}")),
-                format!("mxgjd2-{wanted}")
+                format!("mxgjd2-{expected}")
             );
         }
     }
@@ -151,14 +151,14 @@ mod tests {
     #[test]
     fn ids_are_shortened_in_sentences_and_commands() {
         let text = format!("c1-{UUID} staged {DIR}.\nrun `deployinator rollback --to {DIR}` ({DIR})");
-        let wanted =
+        let expected =
             "c1-88dd8c7e staged dir-01234567.\nrun `deployinator rollback --to dir-01234567` (dir-01234567)";
-        assert_eq!(shortened(&text), wanted);
+        assert_eq!(shortened(&text), expected);
         assert_eq!(shortened(&format!("r2-{}", UUID.replace('-', ""))), "r2-88dd8c7e");
     }
 
     #[test]
-    fn paths_input_output_and_lookalikes_stay_whole() {
+    fn paths_quotes_and_ambiguous_ids_are_not_shortened() {
         for text in [
             format!("/srv/{DIR} and {DIR}.tar.zst"),
             format!("no release matches {DIR:?}"),

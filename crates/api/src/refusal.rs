@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_brings_its_exit_code_and_next_step() {
+    fn refusal_includes_exit_code_and_next_step() {
         let release = "abc-web-2".parse().unwrap();
         let status = refused(&Refusal::Quarantined { release, reason: "exited with code 3".into() });
         assert_eq!(status.code(), Code::FailedPrecondition);

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_a_hold_decides_only_if_the_agent_does_not() {
+    fn needs_person_falls_back_to_hold_name() {
         assert!(hold("staging", "h1", Some(true)).waits_for_person());
         assert!(!hold("budget_spent", "h1", Some(false)).waits_for_person());
         let silent = hold("host_silent", "h1", None);

@@ -212,8 +212,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_a_folder_or_aws() {
-        for (text, kept) in [
+    fn tls_source_round_trips_through_text() {
+        for (text, expected) in [
             ("aws", "aws:prod"),
             ("aws:", "aws:prod"),
             ("aws:blue", "aws:blue"),
@@ -223,8 +223,8 @@ mod tests {
             ("/etc/me", "/etc/me"),
         ] {
             let source = TlsSource::read(text).for_fleet("prod").unwrap();
-            assert_eq!(source.to_string(), kept, "{text}");
-            assert_eq!(TlsSource::read(kept), source);
+            assert_eq!(source.to_string(), expected, "{text}");
+            assert_eq!(TlsSource::read(expected), source);
         }
         assert!(matches!(TlsSource::read("./aws"), TlsSource::Folder(_)));
     }

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn hold_lookup_accepts_spelling_variants() {
-        let (name, text) = help_for("Host-Silent").expect("a section");
+        let (name, text) = help_for("Host-Silent").expect("missing section");
         assert_eq!(name, "host_silent");
         assert!(text.starts_with("Says: h2 is unreachable") && !text.contains("host_stuck"), "{text}");
         assert_eq!(help_for("no_such_hold"), None);
@@ -86,13 +86,13 @@ mod tests {
     #[test]
     fn no_section_prints_markdown() {
         for (name, _) in all() {
-            let (_, text) = help_for(name).expect("a section");
+            let (_, text) = help_for(name).expect("missing section");
             assert!(!["**", "](", "\n#", "\n|"].iter().any(|mark| text.contains(mark)), "{text}");
         }
     }
 
     #[test]
-    fn lists_keep_their_order_and_commands_their_backticks() {
+    fn plain_text_keeps_lists_and_command_backticks() {
         let markdown =
             "See *the*\n[guide](a.md).\n\n1. Fix `port`:\n   - here\n2. Run `deployinator status`\n\nDone.";
         let text = "See the guide.\n\n1. Fix port:\n   - here\n2. Run `deployinator status`\n\nDone.";

@@ -58,7 +58,7 @@ async fn pack_prints_only_digest_based_name() {
 async fn failed_pack_reports_cause_and_leaves_no_file() {
     let (folder, root) = release();
     fs::create_dir(folder.path().join("empty")).unwrap();
-    for (arguments, code, words) in [
+    for (arguments, code, expected) in [
         (&["pack", "none"][..], 5, "pack none: No such file"),
         (&["pack", "empty"], 5, "has no bin/serve"),
         (&["pack", "dist", "--to", "dist/web.tar.zst"], 64, "would be inside the directory being packed"),
@@ -66,7 +66,7 @@ async fn failed_pack_reports_cause_and_leaves_no_file() {
     ] {
         let output = run_in(&folder, arguments).await;
         assert!(
-            output.code == Some(code) && output.err.contains(words),
+            output.code == Some(code) && output.err.contains(expected),
             "{arguments:?}: {:?} {}",
             output.code,
             output.err
@@ -77,7 +77,7 @@ async fn failed_pack_reports_cause_and_leaves_no_file() {
 }
 
 #[tokio::test]
-async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
+async fn archive_push_waits_for_download() {
     let address = format!("https://releases.example/web-{}.tar.zst", "0a".repeat(32));
     let fetched = |bytes_done| Ok(v1::Fetched { bytes_done, bytes: 9 });
     let pushed = PushResponse { rollout: 7, joined: false, ..Default::default() };
@@ -86,7 +86,7 @@ async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
     let agent = FakeAgent::start(script).await;
     let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
-    assert!(agent.script().fetches.is_empty(), "it did not wait");
+    assert!(agent.script().fetches.is_empty(), "push should wait for the download");
     assert_eq!(agent.script().pushed[0].source, address);
 
     agent.script().fetches = [Err(refusal::rejected("it unpacks to too much", Some("pack it anew")))].into();
@@ -96,7 +96,7 @@ async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
 }
 
 #[tokio::test]
-async fn pack_leaves_out_excluded_files_and_warns_of_the_others() {
+async fn pack_warns_about_secrets_unless_excluded() {
     let (folder, root) = release();
     let pack = async |more: &[&str]| run_in(&folder, &[&["pack", "dist"], more].concat()).await;
     let clean = pack(&[]).await;
@@ -122,8 +122,8 @@ async fn a_command_for_macos_is_refused_before_anything_is_sent() {
         outputs.push(run(&[&agent], &["push", source, "--service", "web"]).await);
     }
     for output in outputs {
-        let has_way_out = output.err.contains("built for macOS") && output.err.contains("GOOS=linux");
-        assert!(output.code == Some(5) && has_way_out, "{:?} {}", output.code, output.err);
+        let has_hint = output.err.contains("built for macOS") && output.err.contains("GOOS=linux");
+        assert!(output.code == Some(5) && has_hint, "{:?} {}", output.code, output.err);
     }
     assert!(agent.script().pushed.is_empty());
 

@@ -6,7 +6,7 @@ use api::{
 };
 use model::fleet::{Obstacle, Refusal};
 
-use crate::support::{agent, fleet, play_end, run};
+use crate::support::{agent, fleet, send_end, run};
 
 /// `web` is idle on dir-1111, and its channel has named dir-2222 since r7.
 fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {
@@ -22,13 +22,13 @@ fn status(web: ServiceStatus) -> StatusResponse {
 }
 
 /// An agent that streams these states, and then the success of r7.
-async fn completing(states: Vec<ServiceStatus>) -> FakeAgent {
-    let pictures = states.into_iter().map(|web| StreamStep::Send(Item::Picture(status(web))));
-    agent(pictures.chain([play_end(Outcome::Completed)]).collect()).await
+async fn completing_agent(states: Vec<ServiceStatus>) -> FakeAgent {
+    let statuses = states.into_iter().map(|web| StreamStep::Send(Item::Picture(status(web))));
+    agent(statuses.chain([send_end(Outcome::Completed)]).collect()).await
 }
 
 #[tokio::test]
-async fn plain_watch_ends_with_a_refusal_that_the_leader_retries() {
+async fn watch_exits_5_on_retryable_channel_refusal() {
     let service = || "web".parse().unwrap();
     let release = || "dir-1111".parse().unwrap();
     for refusal in [
@@ -41,16 +41,16 @@ async fn plain_watch_ends_with_a_refusal_that_the_leader_retries() {
         Obstacle::ContractDue { service: service(), release: release(), generation: 7 }.into(),
     ] {
         let why = refusal.to_string();
-        let output = run(&[&completing(vec![idle(Some(&why), true)]).await], &["watch", "web"]).await;
+        let output = run(&[&completing_agent(vec![idle(Some(&why), true)]).await], &["watch", "web"]).await;
         assert!(output.code == Some(5) && output.err.contains(&why), "{}{}", output.out, output.err);
     }
 }
 
 #[tokio::test]
-async fn a_rollout_that_was_watched_to_its_end_keeps_its_result() {
+async fn later_channel_refusal_does_not_fail_watch() {
     let rolling = ServiceStatus { active: Some(Rollout { id: 7, ..fleet::rollout() }), ..fleet::service() };
     for is_retried in [false, true] {
-        let agent = completing(vec![rolling.clone(), idle(Some("no reason"), is_retried)]).await;
+        let agent = completing_agent(vec![rolling.clone(), idle(Some("no reason"), is_retried)]).await;
         let output = run(&[&agent], &["watch", "web"]).await;
         assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
         assert!(
@@ -62,12 +62,12 @@ async fn a_rollout_that_was_watched_to_its_end_keeps_its_result() {
 }
 
 #[tokio::test]
-async fn refusal_does_not_count_once_the_release_was_pushed_by_hand() {
+async fn channel_refusal_is_ignored_after_manual_push() {
     let refused = idle(Some("no reason"), false);
     let completed = ServiceStatus { completed: Some(fleet::release("dir-2222")), ..refused.clone() };
     let queued = ServiceStatus { next: Some(fleet::rollout()), ..refused.clone() };
     for (web, code) in [(refused, 5), (completed, 0), (queued, 0)] {
-        let output = run(&[&completing(vec![web]).await], &["watch", "web"]).await;
+        let output = run(&[&completing_agent(vec![web]).await], &["watch", "web"]).await;
         assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
     }
 }
@@ -78,7 +78,7 @@ async fn watch_fails_while_host_runs_quarantined_release() {
     for (host, code) in [(0, 2), (2, 0), (3, 0)] {
         let mut web = idle(None, false);
         web.hosts[host].current = Some(fleet::release("dir-0bad"));
-        let agent = completing(vec![web.clone()]).await;
+        let agent = completing_agent(vec![web.clone()]).await;
         agent.script().status = Some(Ok(status(web)));
         agent.script().history.rollouts = vec![Rollout {
             id: 7,

@@ -10,7 +10,7 @@ use api::{
 use crate::support::{
     self, fleet,
     operators::{agent_with_statuses, assert_contains, operations},
-    play_end, run,
+    send_end, run,
 };
 
 /// `web` is idle, and the contract of generation 7 waits.
@@ -46,10 +46,10 @@ fn edited(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
     status
 }
 
-async fn check(agent: &FakeAgent, input: &str, code: i32, words: &str) {
+async fn check(agent: &FakeAgent, input: &str, code: i32, expected: &str) {
     let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
     let text = output.out + &output.err;
-    assert!(output.code == Some(code) && text.contains(words), "{input}: {:?}: {text}", output.code);
+    assert!(output.code == Some(code) && text.contains(expected), "{input}: {:?}: {text}", output.code);
 }
 
 /// An agent whose services went from dir-0000 to dir-1111.
@@ -67,7 +67,7 @@ async fn with_history(status: StatusResponse) -> FakeAgent {
 }
 
 #[tokio::test]
-async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
+async fn database_features_require_fleet_level_3() {
     let agent = with_history(fleet::status()).await;
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().display();
@@ -115,15 +115,15 @@ async fn status_names_the_backup_that_was_restored() {
 }
 
 #[tokio::test]
-async fn wait_for_a_contract_succeeds_only_if_the_contract_does() {
+async fn contract_wait_exit_code_matches_result() {
     let ended = |word| edited(|it| it.contract.as_mut().unwrap().state = state(word));
-    for (after, code, words) in [
+    for (after, code, expected) in [
         (edited(|it| (it.contract, it.contracted) = (None, 7)), 0, "contracted"),
         (edited(|it| it.contract = None), 1, "reversed"),
         (ended(MigrationWord::Failed), 3, "lock timeout"),
         (ended(MigrationWord::Unknown), 3, "migration resolve dir-1111"),
     ] {
-        check(&agent_with_statuses(vec![status(), after]).await, "contract web --wait", code, words).await;
+        check(&agent_with_statuses(vec![status(), after]).await, "contract web --wait", code, expected).await;
     }
 }
 
@@ -142,7 +142,7 @@ async fn floor_blocks_rollback_and_needs_confirmation() {
 }
 
 #[tokio::test]
-async fn services_roll_back_together_only_if_one_request_does_it() {
+async fn joint_rollback_is_one_request_or_is_refused() {
     let input = "rollback --service web --service worker";
     let mut status = edited(|it| it.floor = 0);
     status.services[0].migrations = vec![v1::Migration {
@@ -177,7 +177,7 @@ async fn until_canary_waits_for_the_first_wave_of_every_service() {
         let picture =
             StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
         let agent =
-            support::agent(vec![StreamStep::Send(Item::Picture(picture)), play_end(Outcome::RolledBack)])
+            support::agent(vec![StreamStep::Send(Item::Picture(picture)), send_end(Outcome::RolledBack)])
                 .await;
         check(&agent, "watch web --until canary", code, "").await;
     }

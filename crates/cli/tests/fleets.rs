@@ -27,14 +27,14 @@ async fn fleet_is_selected_by_name_or_default() {
     let other = agent().await;
     assert!(run_in(home, &["fleets", "list"]).await.out.contains("no fleets are saved"));
     add_fleet(home, "prod", &prod).await;
-    let answers = run_in(home, &["--fleet", "prod", "status"]).await;
-    assert_eq!(answers.code, Some(0), "{}", answers.err);
+    let by_name = run_in(home, &["--fleet", "prod", "status"]).await;
+    assert_eq!(by_name.code, Some(0), "{}", by_name.err);
 
     assert_eq!(run_in(home, &["fleets", "use", "prod"]).await.code, Some(0));
     let unnamed = run_in(home, &["status"]).await.out;
     assert!(unnamed.contains("`deployinator "), "{unnamed}");
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
-    assert_eq!(answers.out, suggested, "hints should name the selected fleet");
+    assert_eq!(by_name.out, suggested, "hints should name the selected fleet");
     let list = run_in(home, &["fleets", "list", "--output", "json"]).await;
     let expected = format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
     assert_eq!(list.out.trim(), expected);
@@ -79,6 +79,6 @@ async fn fleet_can_be_replaced_and_bad_file_gets_hint() {
     add_fleet(home, "prod", &prod).await;
     assert_eq!(run_in(home, &["status"]).await.code, Some(0), "the fleet is still the default");
 
-    let homeless = ended(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
-    assert_eq!(homeless.code, Some(64), "{}", homeless.err);
+    let without_home = ended(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
+    assert_eq!(without_home.code, Some(64), "{}", without_home.err);
 }

@@ -17,7 +17,7 @@ use tokio::{
 use crate::support::{ended, fleet, run, start};
 
 /// An agent that returns each status once, and then an error that ends the command.
-pub(crate) async fn playing(statuses: Vec<StatusResponse>) -> FakeAgent {
+pub(crate) async fn scripted_agent(statuses: Vec<StatusResponse>) -> FakeAgent {
     let gone = Refusal::UnknownService { service: "web".parse().unwrap(), declared: Vec::new() };
     let status = Some(Err(refusal::refused(&gone)));
     FakeAgent::start(Script { statuses: statuses.into(), status, ..Script::default() }).await
@@ -48,7 +48,7 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
     changed.services[0].mixed = true;
     changed.services[0].hosts.remove(2);
     let output =
-        run(&[&playing(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
+        run(&[&scripted_agent(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
     let ["", first, change] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
@@ -65,11 +65,11 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
 }
 
 #[tokio::test]
-async fn a_lost_majority_does_not_look_like_the_end_of_a_hold() {
+async fn lost_quorum_does_not_report_holds_as_ended() {
     let mut stale = fleet::stale(fleet::status(), fleet::without_h2("no leader answers"));
     stale.services[0].holds.clear();
     let output =
-        run(&[&playing(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
+        run(&[&scripted_agent(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
     let ["", _, lost, back] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
         panic!("{}", output.out)
     };
@@ -78,19 +78,19 @@ async fn a_lost_majority_does_not_look_like_the_end_of_a_hold() {
 }
 
 #[tokio::test]
-async fn json_continues_at_another_agent_and_ends_with_its_reader() {
+async fn json_fails_over_and_exits_when_pipe_closes() {
     let first =
         FakeAgent::start(Script { statuses: [fleet::status(), later()].into(), ..Script::default() }).await;
     let second = FakeAgent::start(Script::default()).await;
     let mut child = start(&[&first, &second], &["status", "--follow", "--output", "json"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut next = async || -> Value {
-        let line = timeout(Duration::from_secs(30), lines.next_line()).await.expect("a line in time");
-        serde_json::from_str(&line.unwrap().expect("more output")).unwrap()
+        let line = timeout(Duration::from_secs(30), lines.next_line()).await.expect("timed out waiting for a line");
+        serde_json::from_str(&line.unwrap().expect("unexpected end of output")).unwrap()
     };
     let status = next().await;
     assert_eq!(status["item"], "status");
-    assert_eq!(status["services"][0]["holds"][0]["needs_person"], true, "also from an older agent");
+    assert_eq!(status["services"][0]["holds"][0]["needs_person"], true, "it should be inferred for older agents");
     assert_eq!(next().await["item"], "unavailable");
     second.script().status = Some(Ok(fleet::status()));
     assert_eq!(next().await, status);
@@ -99,7 +99,7 @@ async fn json_continues_at_another_agent_and_ends_with_its_reader() {
 }
 
 #[tokio::test]
-async fn a_mistake_at_the_start_ends_the_command() {
+async fn initial_error_exits_without_retry() {
     let unavailable = FakeAgent::start(Script::default()).await;
     assert_eq!(run(&[&unavailable], &["status", "--follow"]).await.code, Some(69));
     assert_eq!(run(&[&unavailable], &["status", "--follow", "--check"]).await.code, Some(64));

@@ -12,7 +12,7 @@ use api::{
 use crate::support::{
     Output, fleet,
     operators::{assert_contains, operations},
-    play_end, run,
+    send_end, run,
 };
 
 const POLICY: &str = r#"
@@ -77,20 +77,20 @@ async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
         status: Some(Ok(status)),
         history: fleet::history(),
         push: Some(Ok(PushResponse { rollout: 50, ..PushResponse::default() })),
-        watches: [vec![picture.clone(), picture, play_end(outcome)]].into(),
+        watches: [vec![picture.clone(), picture, send_end(outcome)]].into(),
         ..Script::default()
     })
     .await
 }
 
-async fn exits(agent: &FakeAgent, input: &str, code: i32) -> Output {
+async fn assert_exit(agent: &FakeAgent, input: &str, code: i32) -> Output {
     let output = run(&[agent], &input.split(' ').collect::<Vec<_>>()).await;
     assert_eq!(output.code, Some(code), "{input}: {}{}", output.out, output.err);
     output
 }
 
 #[tokio::test]
-async fn a_watch_ends_early_only_after_the_alarms_have_judged() {
+async fn watch_until_waits_for_alarm_evaluation() {
     for (until, holds, code) in [
         ("held", &["gate_approval!", "gate_closed"][..], 3),
         ("held", &["alarm_unknown!"], 3),
@@ -102,16 +102,16 @@ async fn a_watch_ends_early_only_after_the_alarms_have_judged() {
         ("canary", &[], 1),
     ] {
         let agent = agent(status(holds), Outcome::RolledBack).await;
-        exits(&agent, &format!("watch r42 --until {until}"), code).await;
+        assert_exit(&agent, &format!("watch r42 --until {until}"), code).await;
     }
 }
 
 #[tokio::test]
-async fn a_log_gets_the_command_to_pass_on_once() {
+async fn watch_prints_approve_command_once() {
     for (input, code, times) in
         [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
     {
-        let output = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
+        let output = assert_exit(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
         assert_eq!(output.out.matches("deployinator approve r42").count(), times, "{}", output.out);
     }
 }
@@ -119,33 +119,33 @@ async fn a_log_gets_the_command_to_pass_on_once() {
 #[tokio::test]
 async fn a_shown_policy_can_be_set_again() {
     let agent = agent(status(&[]), Outcome::Completed).await;
-    let shown = exits(&agent, "policy show", 0).await.out;
+    let shown = assert_exit(&agent, "policy show", 0).await.out;
     assert_eq!(config::policy(&shown, "shown").unwrap(), config::policy(POLICY, "test").unwrap());
     assert!(shown.is_ascii() && !shown.contains("##["), "{shown}");
 
     let file = tempfile::NamedTempFile::new().unwrap();
     let set = format!("policy set {}", file.path().display());
     std::fs::write(&file, &shown).unwrap();
-    assert_contains(&exits(&agent, &set, 0).await, &["the policy is unchanged"]);
+    assert_contains(&assert_exit(&agent, &set, 0).await, &["the policy is unchanged"]);
     std::fs::write(&file, shown.replace("approvals = 2", "approvals = 1").replace("odd", "new")).unwrap();
     assert_contains(
-        &exits(&agent, &set, 0).await,
+        &assert_exit(&agent, &set, 0).await,
         &["gate review: approvals: 2 → 1", "alarm new: added", "alarm odd: removed"],
     );
 }
 
 #[tokio::test]
-async fn older_agents_get_no_request_that_they_would_misread() {
+async fn gate_features_require_fleet_level_3() {
     let agent = agent(StatusResponse { fleet_level: 2, ..status(&[]) }, Outcome::Completed).await;
-    let refuses =
-        async |input: &str| assert!(exits(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
+    let assert_refused =
+        async |input: &str| assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
     let file = tempfile::NamedTempFile::new().unwrap();
     for policy in
         ["wave = '5%'", "max_unavailable = '5%'", "order = 'zone'", "[[gate]]\nname = 'a'\napprovals = 1"]
     {
         std::fs::write(&file, policy).unwrap();
-        refuses(&format!("policy set {}", file.path().display())).await;
-        refuses(&format!("push . --policy {}", file.path().display())).await;
+        assert_refused(&format!("policy set {}", file.path().display())).await;
+        assert_refused(&format!("push . --policy {}", file.path().display())).await;
     }
     for input in [
         "approve r42",
@@ -155,51 +155,51 @@ async fn older_agents_get_no_request_that_they_would_misread() {
         "quarantine add dir-0bad",
         "rollback --quarantine",
     ] {
-        refuses(&format!("{input} --reason x")).await;
+        assert_refused(&format!("{input} --reason x")).await;
     }
     assert!(operations(&agent).is_empty());
 }
 
 #[tokio::test]
-async fn an_override_never_guesses_its_rollout() {
+async fn gate_open_requires_unambiguous_rollout() {
     let mut status = status(&[]);
     status.services[0].next = Some(Rollout { id: 50, ..fleet::rollout() });
     let agent = agent(status, Outcome::Completed).await;
-    exits(&agent, "gate open review --reason x --yes", 5).await;
-    exits(&agent, "gate open other --rollout r42 --reason x --yes", 5).await;
-    exits(&agent, "gate open review --rollout r42 --reason x", 64).await;
-    exits(&agent, "gate open review --rollout r42 --reason x --yes", 0).await;
+    assert_exit(&agent, "gate open review --reason x --yes", 5).await;
+    assert_exit(&agent, "gate open other --rollout r42 --reason x --yes", 5).await;
+    assert_exit(&agent, "gate open review --rollout r42 --reason x", 64).await;
+    assert_exit(&agent, "gate open review --rollout r42 --reason x --yes", 0).await;
     assert!(matches!(&operations(&agent)[..], [Operation::OpenGate(it)] if it.rollout == 42));
 }
 
 #[tokio::test]
-async fn rollback_after_failure_spares_good_release() {
+async fn rollback_does_not_quarantine_good_release() {
     let mut status = status(&[]);
     status.services[0].active = None;
     let agent = agent(status, Outcome::Completed).await;
     agent.script().history.rollouts = vec![fleet::failed()];
-    exits(&agent, "rollback --quarantine", 64).await;
-    exits(&agent, "rollback --quarantine --reason x", 5).await;
-    exits(&agent, "rollback --quarantine --from dir-0bad --dry-run", 0).await;
-    exits(&agent, "rollback --quarantine --from dir-0bad --reason x", 0).await;
+    assert_exit(&agent, "rollback --quarantine", 64).await;
+    assert_exit(&agent, "rollback --quarantine --reason x", 5).await;
+    assert_exit(&agent, "rollback --quarantine --from dir-0bad --dry-run", 0).await;
+    assert_exit(&agent, "rollback --quarantine --from dir-0bad --reason x", 0).await;
     assert!(matches!(&operations(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad"));
 }
 
 #[tokio::test]
-async fn rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
+async fn rollback_fails_if_quarantine_is_refused() {
     let agent = agent(status(&[]), Outcome::Completed).await;
     let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
     agent.script().refusal = Some(api::refusal::refused_for_service(&"web".parse().unwrap(), &refusal));
-    let output = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
+    let output = assert_exit(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
     assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }
 
 #[tokio::test]
-async fn lift_names_another_service_that_has_quarantined_the_release() {
+async fn lift_reports_quarantine_in_other_service() {
     let mut now = status(&[]);
     let worker = api::v1::ServiceStatus { service: "worker".into(), ..now.services[0].clone() };
     now.services.push(worker);
     let agent = agent(now, Outcome::Completed).await;
-    let output = exits(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
+    let output = assert_exit(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
     assert!(output.out.contains("--service worker"), "{}", output.out);
 }

@@ -18,66 +18,66 @@ async fn host_list_shows_location_role_and_releases() {
     assert_eq!(output.code, Some(0), "{}", output.err);
     let line =
         |host: &str| output.out.lines().find(|line| line.starts_with(host)).unwrap_or_default().to_owned();
-    for (host, words) in [
+    for (host, expected) in [
         ("h1", &["10.0.0.1:7100", "eu-1a", "leader", "yes", "web in dir-2222"][..]),
         ("h2", &["voter", "unreachable for 43 s", "web unknown dir-1111, probing"]),
         ("h3", &["voter", "excluded by ann: broken fan"]),
         ("h4", &["follower", "web out dir-1111, drained by ann: new disk"]),
     ] {
-        for word in words {
-            assert!(line(host).contains(word), "{word:?} is not in {:?}", line(host));
+        for part in expected {
+            assert!(line(host).contains(part), "{part:?} is not in {:?}", line(host));
         }
     }
 }
 
 #[tokio::test]
 async fn drain_covers_all_services_and_waits_until_parked() {
-    let mut waits = fleet::status();
-    let mut api = waits.services[0].clone();
+    let mut waiting = fleet::status();
+    let mut api = waiting.services[0].clone();
     api.service = "api".into();
-    waits.services.push(api);
-    let mut drains = waits.clone();
-    waits.services[0].hosts[3].change = None;
-    drains.services[0].hosts[3].change.as_mut().unwrap().phase = HostPhase::Draining.into();
-    let mut parked = drains.clone();
+    waiting.services.push(api);
+    let mut draining = waiting.clone();
+    waiting.services[0].hosts[3].change = None;
+    draining.services[0].hosts[3].change.as_mut().unwrap().phase = HostPhase::Draining.into();
+    let mut parked = draining.clone();
     parked.services[0].hosts[3].change.as_mut().unwrap().phase = HostPhase::Parked.into();
-    let agent = agent_with_statuses(vec![waits.clone(), waits, drains, parked]).await;
+    let agent = agent_with_statuses(vec![waiting.clone(), waiting, draining, parked]).await;
     let output = run(&[&agent], &["hosts", "drain", "h4", "--wait", "--reason", "new disk"]).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert_contains(
         &output,
         &["draining h4 (web, api)", "h4 web: waiting for its turn", "h4 web: draining", "h4 is drained"],
     );
-    let asked = operations(&agent);
-    let [Operation::DrainServices(drain)] = &asked[..] else { panic!("{asked:?}") };
+    let received = operations(&agent);
+    let [Operation::DrainServices(drain)] = &received[..] else { panic!("{received:?}") };
     assert_eq!(drain.services, ["web", "api"]);
 }
 
 #[tokio::test]
 async fn host_wait_ends_on_timeout_or_opposite_request() {
-    let mut waits = fleet::status();
-    waits.services[0].hosts[3].change = None;
+    let mut waiting = fleet::status();
+    waiting.services[0].hosts[3].change = None;
     let arguments = ["hosts", "drain", "h4", "--wait", "--timeout", "300ms"];
-    let output = run(&[&agent_with_statuses(vec![waits.clone()]).await], &arguments).await;
+    let output = run(&[&agent_with_statuses(vec![waiting.clone()]).await], &arguments).await;
     assert_eq!(output.code, Some(75), "{}", output.err);
     assert!(output.err.contains("stays in effect"), "{}", output.err);
 
-    let mut admitted = waits.clone();
+    let mut admitted = waiting.clone();
     admitted.services[0].hosts[3].parked = None;
     let output =
-        run(&[&agent_with_statuses(vec![waits, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
+        run(&[&agent_with_statuses(vec![waiting, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
     assert_eq!(output.code, Some(1), "{}", output.err);
     assert!(output.err.contains("reversed the request"), "{}", output.err);
 }
 
 #[tokio::test]
 async fn host_wait_without_quorum_exits_69() {
-    let mut waits = fleet::status();
-    waits.services[0].hosts[3].change = None;
-    let away = fleet::stale(waits.clone(), fleet::without_h2("no answer from h2"));
+    let mut waiting = fleet::status();
+    waiting.services[0].hosts[3].change = None;
+    let no_quorum = fleet::stale(waiting.clone(), fleet::without_h2("no answer from h2"));
     for verb in ["drain", "admit"] {
         let arguments = ["hosts", verb, "h4", "--wait", "--timeout", "1s"];
-        let output = run(&[&agent_with_statuses(vec![waits.clone(), away.clone()]).await], &arguments).await;
+        let output = run(&[&agent_with_statuses(vec![waiting.clone(), no_quorum.clone()]).await], &arguments).await;
         assert_eq!(output.code, Some(69), "{verb}: {}{}", output.out, output.err);
         assert!(
             output.err.contains("no answer from h2") && output.err.contains("stays in effect"),
@@ -98,10 +98,10 @@ async fn unknown_host_is_rejected_before_any_change() {
 
 #[tokio::test]
 async fn timeout_during_pending_request_exits_69() {
-    let mut waits = fleet::status();
-    waits.services[0].hosts[3].change = None;
+    let mut waiting = fleet::status();
+    waiting.services[0].hosts[3].change = None;
     // The agent responds to the initial status request, and hangs on all later ones.
-    let statuses = [waits].into();
+    let statuses = [waiting].into();
     let silent = FakeAgent::start(Script { statuses, silent: true, ..Script::default() }).await;
     let output = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);

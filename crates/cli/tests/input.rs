@@ -29,8 +29,8 @@ async fn service_name_is_required_only_if_ambiguous() {
         let agent = agent().await;
         let output = run(&[&agent], input).await;
         assert_eq!(output.code, Some(0), "{input:?}: {}", output.err);
-        let asked = operations(&agent);
-        assert!(matches!(&asked[..], [Operation::Pause(pause)] if pause.service == "web"), "{asked:?}");
+        let received = operations(&agent);
+        assert!(matches!(&received[..], [Operation::Pause(pause)] if pause.service == "web"), "{received:?}");
     }
     let agent = agent_with_statuses(vec![two_services()]).await;
     let output = run(&[&agent], &["pause"]).await;
@@ -88,13 +88,13 @@ async fn policy_is_read_from_stdin_and_diffed() {
         assert_eq!(output.code, Some(0), "{}", output.err);
         assert_contains(&output, &["soak: ", "→ \"300ms\""]);
     }
-    let asked = operations(&agent);
-    let soaks = |asked: &Operation| matches!(asked, Operation::SetPolicy(set) if set.policy.as_ref().unwrap().soak_ms == Some(300));
-    assert!(asked.len() == 2 && asked.iter().all(soaks), "{asked:?}");
+    let received = operations(&agent);
+    let sets_soak = |received: &Operation| matches!(received, Operation::SetPolicy(set) if set.policy.as_ref().unwrap().soak_ms == Some(300));
+    assert!(received.len() == 2 && received.iter().all(sets_soak), "{received:?}");
 }
 
 #[tokio::test]
-async fn a_status_without_a_majority_says_what_to_do() {
+async fn status_without_quorum_suggests_recovery() {
     let stale = Stale { reason: "no leader answers".into(), missing: vec!["h2".into(), "h3".into()] };
     let output =
         run(&[&agent_with_statuses(vec![fleet::stale(fleet::status(), stale)]).await], &["status"]).await;
@@ -156,7 +156,7 @@ async fn pushing_current_release_reports_no_change() {
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(&output, &["web already runs dir-1111: r30 has completed"]);
     assert!(!output.out.contains("follow it"), "{}", output.out);
-    let under_way = Script {
+    let in_progress = Script {
         push: Some(Ok(PushResponse {
             job_changes: Vec::new(),
             warnings: Vec::new(),
@@ -167,6 +167,6 @@ async fn pushing_current_release_reports_no_change() {
         })),
         ..script()
     };
-    let output = run(&[&FakeAgent::start(under_way).await], &["deploy", ".", "web"]).await;
+    let output = run(&[&FakeAgent::start(in_progress).await], &["deploy", ".", "web"]).await;
     assert_contains(&output, &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"]);
 }

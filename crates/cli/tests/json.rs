@@ -22,16 +22,16 @@ const GOLDEN: &str = "tests/json.golden";
 const PAGE: &str = "../../docs/json.md";
 
 /// Asserts a file's content, or rewrites the file if `JSON_PAGE` is set.
-fn check(file: &str, wanted: &str) {
+fn check(file: &str, expected: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(file);
     if std::env::var_os("JSON_PAGE").is_some() {
-        fs::write(path, wanted).unwrap();
+        fs::write(path, expected).unwrap();
         return;
     }
     let found = fs::read_to_string(path).unwrap_or_default();
-    let differs = found.lines().zip(wanted.lines()).find(|(found, wanted)| found != wanted);
+    let differs = found.lines().zip(expected.lines()).find(|(found, expected)| found != expected);
     assert!(
-        found == wanted,
+        found == expected,
         "{file} is not what the command line prints: {differs:#?}\nJSON_PAGE=write cargo test -p cli json regenerates it"
     );
 }
@@ -110,13 +110,13 @@ fn examples() -> Vec<Example> {
         StreamStep::Send(watch_response::Item::Picture(fleet::status())),
     ];
     let drained = |heading, arguments| {
-        let mut waits = fleet::status();
-        waits.services[0].hosts[3].change = None;
-        example(heading, arguments, Script { statuses: [waits.clone(), waits].into(), ..script() })
+        let mut waiting = fleet::status();
+        waiting.services[0].hosts[3].change = None;
+        example(heading, arguments, Script { statuses: [waiting.clone(), waiting].into(), ..script() })
     };
-    let no =
+    let quarantined =
         Refusal::Quarantined { release: "dir-0bad".parse().unwrap(), reason: "exited with code 3".into() };
-    let refusal = refusal::refused_for_service(&"web".parse().unwrap(), &no);
+    let refusal = refusal::refused_for_service(&"web".parse().unwrap(), &quarantined);
     let rebuilt = ClusterShowResponse { cluster: fleet::NEW_CLUSTER.into(), ..fleet::cluster() };
     let examples = vec![
         example("push", "push . --service web", script()),
@@ -225,7 +225,7 @@ fn abridge(value: Value) -> Value {
 
 /// Pretty-prints a single object, or prints several objects one per line.
 fn format_example(out: &str) -> String {
-    let read = |line| abridge(serde_json::from_str(line).expect("one JSON object per line"));
+    let read = |line| abridge(serde_json::from_str(line).expect("each line should be JSON"));
     let values: Vec<Value> = out.lines().map(read).collect();
     match &values[..] {
         [one] => serde_json::to_string_pretty(one).unwrap(),
@@ -237,9 +237,9 @@ fn format_example(out: &str) -> String {
 fn replace_example(page: &str, heading: &str, example: &str) -> String {
     let title = format!("### {heading}\n");
     let Some(at) = page.find(&title) else { return page.to_owned() };
-    let begins = at + page[at..].find("```json\n").expect("a block below the heading") + "```json\n".len();
-    let ends = begins + page[begins..].find("\n```").expect("the end of the block");
-    format!("{}{example}{}", &page[..begins], &page[ends..])
+    let block_start = at + page[at..].find("```json\n").expect("missing JSON block") + "```json\n".len();
+    let block_end = block_start + page[block_start..].find("\n```").expect("unterminated JSON block");
+    format!("{}{example}{}", &page[..block_start], &page[block_end..])
 }
 
 #[tokio::test]
@@ -263,8 +263,8 @@ async fn documented_json_output_is_current() {
         let output = finished(start(&[&agent], &input)).await;
         assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
         // Make the output independent of the working directory.
-        let here = fs::canonicalize(".").unwrap().display().to_string();
-        let out = output.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
+        let cwd = fs::canonicalize(".").unwrap().display().to_string();
+        let out = output.out.replace(&cwd, "/srv/releases/2222").replace(&backup, "fleet.backup");
         golden += &format!("$ {arguments}\n= {code}\n{out}");
         page = replace_example(&page, heading, &format_example(&out));
     }

@@ -12,7 +12,7 @@ use crate::support::{Output, fleet, run, start};
 
 /// Runs `logs` against an agent that has an exact, an estimated and an untimed line.
 async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
-    let Item::Lines(mut batch) = fleet::lines() else { unreachable!("it is a batch of lines") };
+    let Item::Lines(mut batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = batch.lines[0].clone();
     batch.lines.push(LogLine { next: 20, estimated: true, ..line.clone() });
     batch.lines.push(LogLine { next: 30, at_ms: None, ..line });
@@ -43,7 +43,7 @@ async fn a_pipe_is_merged_by_time_only_on_request() {
 }
 
 #[tokio::test]
-async fn times_and_durations_are_understood() {
+async fn since_accepts_times_and_durations() {
     let since = async |text| logs(&["--since", text]).await.1.expect(text).since_ms.unwrap();
     for (text, at_ms) in [
         ("2026-11-21T03:04:05.120Z", 1_795_230_245_120),
@@ -59,33 +59,33 @@ async fn times_and_durations_are_understood() {
     let now = || UNIX_EPOCH.elapsed().unwrap().as_millis();
     for text in ["1h30m", "-90m", "90 min ago"] {
         let before = now();
-        let asked = since(text).await;
-        assert!((before..=now()).contains(&u128::from(asked + 5_400_000)), "{text}");
+        let received = since(text).await;
+        assert!((before..=now()).contains(&u128::from(received + 5_400_000)), "{text}");
     }
 }
 
 #[tokio::test]
-async fn bad_times_are_explained_before_any_agent_is_asked() {
+async fn invalid_times_are_rejected_without_a_request() {
     for text in ["", "10", "soon", "25:00", "2026-02-30", "21-11-26", "14:03 CET", "99999999999years"] {
-        let (output, asked) = logs(&["--until", text]).await;
-        assert_eq!((output.code, asked), (Some(64), None), "{text}");
+        let (output, received) = logs(&["--until", text]).await;
+        assert_eq!((output.code, received), (Some(64), None), "{text}");
         assert!(output.err.contains("--until") && output.err.contains("2h30m"), "{}", output.err);
     }
-    let (output, asked) = logs(&["--since", "1h", "--until", "2h"]).await;
-    assert_eq!((output.code, asked), (Some(64), None));
+    let (output, received) = logs(&["--since", "1h", "--until", "2h"]).await;
+    assert_eq!((output.code, received), (Some(64), None));
     assert!(output.err.contains("is later than --until"), "{}", output.err);
 }
 
 #[tokio::test]
 async fn json_names_the_hosts_that_could_not_filter() {
-    let (output, asked) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
+    let (output, received) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
     assert_eq!(output.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
-    assert_eq!((output.code, asked.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
+    assert_eq!((output.code, received.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
 }
 
 /// One batch, in which each line's time is also its position.
 fn batch(lines: &[(u64, &str)]) -> StreamStep<Item> {
-    let Item::Lines(batch) = fleet::lines() else { unreachable!("it is a batch of lines") };
+    let Item::Lines(batch) = fleet::lines() else { unreachable!("expected a batch of lines") };
     let line = |&(at, text): &(u64, &str)| LogLine {
         next: at,
         at_ms: Some(at),
@@ -96,7 +96,7 @@ fn batch(lines: &[(u64, &str)]) -> StreamStep<Item> {
 }
 
 fn texts(output: &str) -> Vec<&str> {
-    output.lines().map(|line| line.split_once("│ ").expect("a label").1).collect()
+    output.lines().map(|line| line.split_once("│ ").expect("missing label").1).collect()
 }
 
 #[tokio::test]
@@ -113,8 +113,8 @@ async fn grep_matches_the_text_and_searches_all_kept_lines() {
         assert_eq!(output.err.contains("no log lines of web match"), expected.is_empty());
         assert_eq!(agent.script().read[0].tail_lines, tail_lines);
     }
-    let (output, asked) = logs(&["--grep", "main("]).await;
-    assert_eq!((output.code, asked), (Some(64), None));
+    let (output, received) = logs(&["--grep", "main("]).await;
+    assert_eq!((output.code, received), (Some(64), None));
     assert!(output.err.contains("backslash"), "{}", output.err);
 }
 
@@ -149,7 +149,7 @@ async fn quiet_service_does_not_delay_other_logs() {
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     for expected in "abcdefg".chars() {
         let line = tokio::time::timeout(std::time::Duration::from_secs(30), lines.next_line()).await;
-        let line = line.expect("a line in time").unwrap().expect("more output");
+        let line = line.expect("timed out waiting for a line").unwrap().expect("unexpected end of output");
         assert!(line.ends_with(expected), "{line}");
     }
     assert!(agent.script().read[2..].iter().all(|request| request.follow && !request.after.is_empty()));

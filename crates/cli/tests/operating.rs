@@ -41,8 +41,8 @@ async fn pause_prints_effect_and_resume_hint() {
 async fn unnamed_caller_is_recorded_by_uid() {
     let agent = agent().await;
     run(&[&agent], &["resume", "--service", "web"]).await;
-    let asked = operations(&agent);
-    let [Operation::Resume(resume)] = &asked[..] else { panic!("{asked:?}") };
+    let received = operations(&agent);
+    let [Operation::Resume(resume)] = &received[..] else { panic!("{received:?}") };
     assert!(resume.by.as_ref().is_some_and(|by| by.name.starts_with("uid ")), "{resume:?}");
 }
 
@@ -69,8 +69,8 @@ async fn abort_without_rollback_warns_of_mixed_fleet() {
     let agent = agent_with_statuses(vec![fleet::status(), after]).await;
     let output = run(&[&agent], &["abort", "--leave", "--service", "web"]).await;
     assert_contains(&output, &["hosts run different releases", "push the release"]);
-    let asked = operations(&agent);
-    assert!(matches!(&asked[..], [Operation::Abort(abort)] if abort.leave), "{asked:?}");
+    let received = operations(&agent);
+    assert!(matches!(&received[..], [Operation::Abort(abort)] if abort.leave), "{received:?}");
 }
 
 #[tokio::test]
@@ -92,14 +92,14 @@ async fn overrides_require_reason_and_confirmation() {
         assert_eq!(output.code, Some(64), "{arguments:?} with an empty reason: {}", output.err);
         let output = run(&[&agent], &[arguments, &["--reason", "it burned"]].concat()).await;
         assert_eq!(output.code, Some(64), "{arguments:?} without a confirmation: {}", output.err);
-        for words in ["make sure that", "--yes", "next: "] {
-            assert!(output.err.contains(words), "{arguments:?}: no {words:?} in {}", output.err);
+        for expected in ["make sure that", "--yes", "next: "] {
+            assert!(output.err.contains(expected), "{arguments:?}: no {expected:?} in {}", output.err);
         }
         assert!(agent.script().operated.is_empty(), "{arguments:?} still sent a request");
         let output = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
         assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.err);
         assert_eq!(agent.script().operated.len(), 1, "{arguments:?}");
-        assert!(output.err.contains("make sure that"), "it is said to whoever is sure, too: {}", output.err);
+        assert!(output.err.contains("make sure that"), "--yes should still warn: {}", output.err);
     }
 }
 
@@ -108,10 +108,10 @@ async fn breaking_slot_shows_holder_and_risk() {
     let agent = agent().await;
     let arguments = ["locks", "break", "h2", "--service", "web", "--by", "ann", "--reason", "gone", "--yes"];
     let output = run(&[&agent], &arguments).await;
-    for words in
+    for expected in
         ["fence 1.44", "probing for 43 s", "unreachable for 43 s", "more hosts than max_unavailable allows"]
     {
-        assert!(output.err.contains(words), "{words:?} is not in {}", output.err);
+        assert!(output.err.contains(expected), "{expected:?} is not in {}", output.err);
     }
     assert_contains(&output, &["released the slot of h2 for web"]);
     let lock = Some(v1::break_lock_request::Lock::SlotOf("h2".into()));
@@ -209,8 +209,8 @@ async fn shown_policy_round_trips() {
     let output = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert_contains(&output, &["r42, which is in progress"]);
-    let asked = operations(&agent);
-    let [Operation::SetPolicy(set)] = &asked[..] else { panic!("{asked:?}") };
+    let received = operations(&agent);
+    let [Operation::SetPolicy(set)] = &received[..] else { panic!("{received:?}") };
     assert_eq!(set.policy.clone().unwrap(), model::Policy::default().into());
 
     std::fs::write(&file, "canary = 0\nwav = 3\n").unwrap();
@@ -218,7 +218,7 @@ async fn shown_policy_round_trips() {
     assert_eq!(output.code, Some(64), "{}", output.err);
     assert!(
         output.err.contains("canary") && output.err.contains("wav"),
-        "every problem at once: {}",
+        "all problems should be reported: {}",
         output.err
     );
 }
@@ -299,7 +299,7 @@ async fn status_lists_holds_once_and_actionable_first() {
     let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
     assert_contains(&output, &["h1 fetches the release; also h3, h4"]);
     assert_eq!(output.out.matches("fetches the release").count(), 1, "{}", output.out);
-    let at = |words: &str| output.out.find(words).unwrap();
+    let at = |expected: &str| output.out.find(expected).unwrap();
     assert!(at("h2 is unreachable and holds a slot") < at("fetches the release"), "{}", output.out);
     assert_contains(&output, &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"]);
 }

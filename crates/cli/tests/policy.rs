@@ -37,13 +37,13 @@ async fn on_terminal(agent: &FakeAgent, arguments: &str, input: &str) -> Option<
         }
         spawned => spawned.unwrap(),
     };
-    let mut keyboard = child.stdin.take().unwrap();
-    keyboard.write_all(input.as_bytes()).await.unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    stdin.write_all(input.as_bytes()).await.unwrap();
     Some(ended(child).await)
 }
 
 #[tokio::test]
-async fn a_doubtful_window_is_set_with_a_warning_and_its_hours() {
+async fn ambiguous_window_warns_and_prints_its_hours() {
     let (agent, file) =
         gated_agent_and_file("[[gate]]\nname = 'office'\nopen = ['Mon-Fri', '09:00-17:00']").await;
     let path = file.path().to_str().unwrap();
@@ -57,7 +57,7 @@ async fn a_doubtful_window_is_set_with_a_warning_and_its_hours() {
 }
 
 #[tokio::test]
-async fn in_a_script_an_empty_policy_names_what_it_removes() {
+async fn empty_policy_lists_removed_gates_and_alarms() {
     let (agent, file) = gated_agent_and_file("# the policy of web\n").await;
     let output = run(&[&agent], &["policy", "set", file.path().to_str().unwrap(), "--output", "json"]).await;
     assert_eq!((output.code, operations(&agent).len()), (Some(0), 1), "{}", output.err);

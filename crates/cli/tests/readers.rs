@@ -1,4 +1,4 @@
-//! Commands end when the reader of their output leaves, even if the stream is quiet.
+//! Commands exit when their output pipe is closed, even if the stream is idle.
 
 use api::{
     fake::{FakeAgent, Script, StreamStep},
@@ -9,17 +9,17 @@ use tokio::io::AsyncReadExt as _;
 use crate::support::{Output, agent, ended, fleet, start, wave};
 
 /// Closes the output after its first bytes, and optionally standard error with it.
-async fn abandoned(agent: &FakeAgent, arguments: &[&str], closes_errors: bool) -> Output {
+async fn run_and_close_stdout(agent: &FakeAgent, arguments: &[&str], close_stderr: bool) -> Output {
     let mut child = start(&[agent], arguments);
-    child.stdout.take().unwrap().read_u8().await.expect("some output");
-    child.stderr.take_if(|_| closes_errors);
+    child.stdout.take().unwrap().read_u8().await.expect("missing output");
+    child.stderr.take_if(|_| close_stderr);
     ended(child).await
 }
 
 #[tokio::test]
-async fn logs_and_events_end_with_zero() {
+async fn logs_and_events_exit_0_on_closed_pipe() {
     let StreamStep::Send(watch_response::Item::Event(event)) = wave(8) else {
-        unreachable!("it is an event")
+        unreachable!("expected an event")
     };
     let agent = FakeAgent::start(Script {
         logs: [vec![StreamStep::Send(fleet::lines()), StreamStep::KeepOpen]].into(),
@@ -28,19 +28,19 @@ async fn logs_and_events_end_with_zero() {
     })
     .await;
     for command in ["logs", "events"] {
-        let output = abandoned(&agent, &[command, "web", "--follow"], false).await;
+        let output = run_and_close_stdout(&agent, &[command, "web", "--follow"], false).await;
         assert_eq!((output.code, output.err.as_str()), (Some(0), ""), "{command}");
     }
 }
 
 #[tokio::test]
-async fn a_watch_of_an_unfinished_rollout_does_not_end_with_zero() {
-    for closes_errors in [false, true] {
+async fn unfinished_watch_exits_130_on_closed_pipe() {
+    for close_stderr in [false, true] {
         let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
-        let output = abandoned(&agent, &["watch", "r7", "web"], closes_errors).await;
+        let output = run_and_close_stdout(&agent, &["watch", "r7", "web"], close_stderr).await;
         assert_eq!(output.code, Some(130), "{}", output.err);
         assert!(
-            closes_errors || output.err.contains("output was closed; the rollout continues"),
+            close_stderr || output.err.contains("output was closed; the rollout continues"),
             "{}",
             output.err
         );
@@ -48,10 +48,10 @@ async fn a_watch_of_an_unfinished_rollout_does_not_end_with_zero() {
 }
 
 #[tokio::test]
-async fn a_push_keeps_waiting_for_its_result() {
+async fn push_keeps_waiting_on_closed_pipe() {
     let dir = tempfile::tempdir().unwrap();
     let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let push = ["push", dir.path().to_str().unwrap(), "web", "--wait", "--timeout", "4s"];
-    let output = abandoned(&agent, &push, false).await;
+    let output = run_and_close_stdout(&agent, &push, false).await;
     assert!(output.err.contains("timed out"), "{}", output.err);
 }

@@ -50,7 +50,7 @@ async fn rollback_to_release_pushes_it_with_reason() {
     assert_eq!(output.code, Some(0), "{}", output.err);
     assert!(
         output.out.starts_with("web rolls back from dir-2222 to dir-1111\n"),
-        "it is said first: {}",
+        "the summary should come first: {}",
         output.out
     );
     let script = agent.script();
@@ -77,10 +77,10 @@ async fn fleet_rollback_is_used_only_if_target_matches() {
 #[tokio::test]
 async fn running_rollback_is_not_requested_again() {
     let back = || Rollout { target: Some(fleet::release("dir-0000")), ..fleet::rollout() };
-    let wanted = Rollout { kind: RolloutKind::Rollback.into(), ..back() };
-    let failed = Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..back() };
-    let named = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..back() };
-    for active in [wanted, failed, named] {
+    let manual = Rollout { kind: RolloutKind::Rollback.into(), ..back() };
+    let automatic = Rollout { kind: RolloutKind::RollbackOf.into(), rollback_of: Some(41), ..back() };
+    let by_push = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..back() };
+    for active in [manual, automatic, by_push] {
         let agent = agent(Some(active)).await;
         let output = rollback(&agent, &[]).await;
         assert_eq!(output.code, Some(0), "{}", output.err);
@@ -127,10 +127,10 @@ async fn older_agent_gets_source_instead_of_id() {
     let changed = legacy_agent("dir-3333").await;
     let output = rollback(&changed, &["--to", "dir-0000"]).await;
     assert_eq!((output.code, requests(&changed).0), (Some(5), vec!["dir-0000".to_owned()]));
-    for words in
+    for expected in
         ["/srv/releases/dir-0000 now contains dir-3333", "next: push a directory", "upgrade the agents"]
     {
-        assert!(output.err.contains(words), "{words:?} is not in {}", output.err);
+        assert!(output.err.contains(expected), "{expected:?} is not in {}", output.err);
     }
 }
 

@@ -32,7 +32,7 @@ async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
     script.env("PROGRAM", env!("CARGO_BIN_EXE_deployinator")).env("NO_COLOR", "1");
     script.env("DEPLOYINATOR_AGENTS", agent.address().to_string());
     script.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
-    ended(script.spawn().expect("start `script`")).await.out.replace('\r', "")
+    ended(script.spawn().expect("failed to start `script`")).await.out.replace('\r', "")
 }
 
 fn hold(why: Why) -> v1::Hold {
@@ -54,7 +54,7 @@ fn hold(why: Why) -> v1::Hold {
 }
 
 /// A rollout that is halted on a quarantined release, with a silent host.
-fn troubled(release: &str) -> StatusResponse {
+fn unhealthy_status(release: &str) -> StatusResponse {
     let mut status = StatusResponse { cluster: CLUSTER.0.into(), ..fleet::status() };
     let service = &mut status.services[0];
     service.quarantine = vec![Quarantine { release: release.into(), reason: "failed".into(), rollout: None }];
@@ -74,7 +74,7 @@ fn troubled(release: &str) -> StatusResponse {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
-    let agent = agent_with_statuses(vec![troubled(DIR.0)]).await;
+    let agent = agent_with_statuses(vec![unhealthy_status(DIR.0)]).await;
     let cases: [(&[&str], &str); 6] = [
         (&["status"], "deployinator quarantine lift dir-01234567 --service web --reason WHY"),
         (&["status"], "deployinator locks break h2 --service web --reason WHY"),
@@ -94,8 +94,8 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
-    let screen = on_terminal(&agent_with_statuses(vec![troubled(DIR.0)]).await, &["migration", "show"]).await;
+async fn command_wider_than_terminal_is_not_wrapped() {
+    let screen = on_terminal(&agent_with_statuses(vec![unhealthy_status(DIR.0)]).await, &["migration", "show"]).await;
     let suggested =
         "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
     assert!(screen.lines().any(|line| line == suggested), "{screen}");
@@ -104,14 +104,14 @@ async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn ids_are_short_in_text_and_whole_in_json() {
-    for (whole, short) in [DIR, NIX] {
-        let agent = agent_with_statuses(vec![troubled(whole)]).await;
+    for (full, short) in [DIR, NIX] {
+        let agent = agent_with_statuses(vec![unhealthy_status(full)]).await;
         for arguments in [&["status"][..], &["quarantine", "list"], &["migration", "show"]] {
             for text in [run(&[&agent], arguments).await.out, on_terminal(&agent, arguments).await] {
-                assert!(text.contains(short) && !text.contains(whole), "{text}");
+                assert!(text.contains(short) && !text.contains(full), "{text}");
             }
             let json = run(&[&agent], &[arguments, &["--output", "json"]].concat()).await.out;
-            assert!(json.contains(whole) && !json.contains(&format!("\"{short}\"")), "{json}");
+            assert!(json.contains(full) && !json.contains(&format!("\"{short}\"")), "{json}");
         }
         assert_contains(&run(&[&agent], &["status"]).await, &[CLUSTER.1]);
         assert_contains(&run(&[&agent], &["status", "--output", "json"]).await, &[CLUSTER.0]);
@@ -120,31 +120,31 @@ async fn ids_are_short_in_text_and_whole_in_json() {
 
 #[tokio::test]
 async fn a_printed_id_is_accepted() {
-    for (whole, short) in [DIR, NIX] {
+    for (full, short) in [DIR, NIX] {
         let mut history = fleet::history();
-        history.rollouts[0].target = Some(fleet::release(whole));
+        history.rollouts[0].target = Some(fleet::release(full));
         let agent =
-            FakeAgent::start(Script { status: Some(Ok(troubled(whole))), history, ..Script::default() })
+            FakeAgent::start(Script { status: Some(Ok(unhealthy_status(full))), history, ..Script::default() })
                 .await;
         for input in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
             let output = run(&[&agent], &[input, &["--reason", "fixed", "--yes"]].concat()).await;
             assert_eq!(output.code, Some(0), "{}", output.err);
             assert!(
-                !output.out.contains(whole) && !output.err.contains(whole),
+                !output.out.contains(full) && !output.err.contains(full),
                 "{}{}",
                 output.out,
                 output.err
             );
         }
-        let asked = operations(&agent);
-        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &asked[..] else {
-            panic!("{asked:?}")
+        let received = operations(&agent);
+        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &received[..] else {
+            panic!("{received:?}")
         };
-        assert_eq!([&lifted.release, &resolved.release], [whole; 2]);
+        assert_eq!([&lifted.release, &resolved.release], [full; 2]);
         assert_contains(&run(&[&agent], &["migration", "show", short]).await, &["result unknown"]);
         assert_contains(
             &run(&[&agent], &["rollback", "--to", short, "--dry-run", "--output", "json"]).await,
-            &[whole],
+            &[full],
         );
     }
 }
@@ -158,7 +158,7 @@ async fn logs_accept_short_id_of_pruned_release() {
 }
 
 #[tokio::test]
-async fn a_degraded_service_without_a_hold_says_what_to_type() {
+async fn degraded_service_without_hold_suggests_commands() {
     let host = |name: &str, availability: Availability| HostStatus {
         host: name.into(),
         availability: availability.into(),
@@ -183,10 +183,10 @@ async fn a_degraded_service_without_a_hold_says_what_to_type() {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn truncated_follow_screen_keeps_actionable_holds() {
-    let mut tall = troubled(DIR.0);
+    let mut tall = unhealthy_status(DIR.0);
     let quiet = |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
     tall.services.splice(0..0, (0..60).map(quiet));
-    let agent = crate::follow::playing(vec![tall, fleet::status()]).await;
+    let agent = crate::follow::scripted_agent(vec![tall, fleet::status()]).await;
     let output = on_terminal(&agent, &["status", "--follow"]).await;
     let [_, tall, small] = output.split("\x1b[H").collect::<Vec<_>>()[..] else { panic!("{output}") };
     assert_eq!(tall.lines().count(), 50, "{tall}");

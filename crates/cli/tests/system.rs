@@ -13,7 +13,7 @@ use api::{
 use crate::support::{
     agent, fleet,
     operators::{agent_with_statuses, assert_contains},
-    play_end, run, start,
+    send_end, run, start,
 };
 
 /// A rolling reboot: h1 is done, h2 is rebooting, and h3 has no system release.
@@ -67,7 +67,7 @@ pub(crate) fn status() -> StatusResponse {
 }
 
 #[tokio::test]
-async fn a_reboot_is_shown_as_one_and_raises_no_alarm() {
+async fn reboot_is_displayed_and_passes_status_check() {
     let agent = agent_with_statuses(vec![status()]).await;
     agent.script().history.rollouts.extend(status().system.unwrap().active);
     let output = run(&[&agent], &["status", "--check"]).await;
@@ -106,8 +106,8 @@ async fn wait_survives_lockout_and_shows_failure() {
     agent.script().status = Some(Ok(status()));
     agent.script().no_watch = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
-    until(|| agent.script().watched.len() >= 3).await;
-    agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
+    wait_until(|| agent.script().watched.len() >= 3).await;
+    agent.script().watches.push_back(vec![send_end(Outcome::RolledBack)]);
     let output = crate::support::ended(child).await;
     assert_contains(&output, &["h1 failed while confirming", "line 40"]);
     assert_eq!(output.code, Some(1));
@@ -119,7 +119,7 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
     let agent = agent(vec![StreamStep::KeepOpen]).await;
     agent.script().status = Some(Ok(status()));
     let _child = start(&[&agent], &["system", "reboot", "--witness"]);
-    until(|| agent.script().operated.len() >= 4).await;
+    wait_until(|| agent.script().operated.len() >= 4).await;
     let calls = agent.script().operated.clone();
     let [
         OperatorRequest::Witness(_, first),
@@ -136,7 +136,7 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
 }
 
 #[tokio::test]
-async fn the_system_and_services_are_not_mixed_up() {
+async fn system_and_service_options_cannot_be_mixed() {
     let agent = agent_with_statuses(vec![status()]).await;
     for input in [
         "system abort web",
@@ -167,7 +167,7 @@ async fn a_lagging_level_is_explained_and_can_be_raised() {
 }
 
 #[tokio::test]
-async fn removing_a_host_on_trial_announces_the_halt() {
+async fn removing_host_on_trial_warns_of_halt() {
     let mut status = status();
     status.system.as_mut().unwrap().hosts[1].change.as_mut().unwrap().rollout = Some(42);
     let agent = crate::support::operators::agent().await;
@@ -190,11 +190,11 @@ async fn resuming_in_a_fleet_of_one_asks_for_a_witness() {
     }
 }
 
-async fn until(is_met: impl Fn() -> bool) {
+async fn wait_until(is_met: impl Fn() -> bool) {
     let polling = async {
         while !is_met() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), polling).await.expect("the command line's calls");
+    tokio::time::timeout(Duration::from_secs(30), polling).await.expect("timed out waiting for CLI requests");
 }

@@ -14,7 +14,7 @@ use model::{
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{agent, command, end, ended, event, failure, fleet, play_end, run, start, wave, waves};
+use crate::support::{agent, command, end, ended, event, failure, fleet, send_end, run, start, wave, waves};
 
 const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 
@@ -22,16 +22,16 @@ const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 async fn completed_push_exits_0() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().to_str().unwrap();
-    let agent = agent(vec![wave(8), play_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), send_end(Outcome::Completed)]).await;
     let push = ["push", source, "--service", "web", "--wait", "--by", "ada", "--reason", "as told"];
     let output = run(&[&agent], &push).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(output.out.contains("completed"), "{}", output.out);
     assert_eq!(waves(&output.out), [8]);
 
-    let asked = agent.script().pushed[0].clone();
-    assert_eq!(asked.source, dir.path().canonicalize().unwrap().to_str().unwrap());
-    let by = asked.by.unwrap();
+    let received = agent.script().pushed[0].clone();
+    assert_eq!(received.source, dir.path().canonicalize().unwrap().to_str().unwrap());
+    let by = received.by.unwrap();
     assert_eq!((by.name.as_str(), by.reason.as_str()), ("ada", "as told"));
     let watched = agent.script().watched[0].clone();
     assert_eq!(watched.rollout, Some(7));
@@ -40,14 +40,14 @@ async fn completed_push_exits_0() {
 
 #[tokio::test]
 async fn unknown_messages_do_not_end_watch() {
-    let agent = agent(vec![wave(8), StreamStep::Newer, wave(9), play_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), StreamStep::Newer, wave(9), send_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
 }
 
 #[tokio::test]
 async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
-    let agent = agent(vec![wave(8), play_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), send_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert!(!output.out.contains('\x1b'), "{:?}", output.out);
     assert!(output.out.starts_with("01:02:03.004"), "{}", output.out);
@@ -55,9 +55,9 @@ async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
 
 #[tokio::test]
 async fn colour_setting_is_respected() {
-    let play = || vec![wave(8), play_end(Outcome::Completed)];
-    let always = agent(play()).await;
-    let never = agent(play()).await;
+    let steps = || vec![wave(8), send_end(Outcome::Completed)];
+    let always = agent(steps()).await;
+    let never = agent(steps()).await;
     let output = run(&[&always], &[&WATCH[..], &["--color", "always"]].concat()).await;
     assert!(output.out.contains("\x1b["), "{:?}", output.out);
     let output = run(&[&never], &[&WATCH[..], &["--color", "never"]].concat()).await;
@@ -89,7 +89,7 @@ async fn each_outcome_has_its_own_exit_code() {
         (Outcome::Superseded, 4),
     ];
     for (outcome, code) in cases {
-        let agent = agent(vec![play_end(outcome)]).await;
+        let agent = agent(vec![send_end(outcome)]).await;
         let output = run(&[&agent], &WATCH).await;
         assert_eq!(output.code, Some(code), "{outcome:?}: {}{}", output.out, output.err);
         assert!(output.out.contains(&outcome.to_string()), "{outcome:?}: {}", output.out);
@@ -106,7 +106,7 @@ async fn halted_and_superseded_rollouts_are_explained() {
     assert!(output.out.contains("`resume` or `abort`"), "{}", output.out);
 
     let superseded = Outcome::Superseded;
-    let superseded = agent(vec![play_end(superseded)]).await;
+    let superseded = agent(vec![send_end(superseded)]).await;
     assert!(run(&[&superseded], &WATCH).await.out.contains("superseded by r11"));
 }
 
@@ -125,7 +125,7 @@ async fn ctrl_c_reports_that_rollout_continues() {
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
     let first = tokio::time::timeout(Duration::from_secs(30), out.read_line(&mut line)).await;
-    first.expect("a first line").unwrap();
+    first.expect("timed out waiting for the first line").unwrap();
     let pid = rustix::process::Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     let output = ended(child).await;
@@ -136,18 +136,18 @@ async fn ctrl_c_reports_that_rollout_continues() {
 #[tokio::test]
 async fn failover_neither_drops_nor_repeats_events() {
     let first = agent(vec![wave(8), wave(9), StreamStep::Fail(None)]).await;
-    let second = agent(vec![wave(9), wave(10), play_end(Outcome::Completed)]).await;
+    let second = agent(vec![wave(9), wave(10), send_end(Outcome::Completed)]).await;
     let output = run(&[&first, &second], &WATCH).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert_eq!(waves(&output.out), [8, 9, 10]);
-    assert!(output.out.contains(&first.address().to_string()), "the loss is not said: {}", output.out);
+    assert!(output.out.contains(&first.address().to_string()), "the lost agent should be reported: {}", output.out);
 }
 
 #[tokio::test]
 async fn event_gap_is_reported() {
     let gap = Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let play = vec![StreamStep::Send(Item::Gap(gap)), wave(20), play_end(Outcome::Completed)];
-    let output = run(&[&agent(play).await], &WATCH).await;
+    let steps = vec![StreamStep::Send(Item::Gap(gap)), wave(20), send_end(Outcome::Completed)];
+    let output = run(&[&agent(steps).await], &WATCH).await;
     assert!(output.out.contains("20.0"), "{}", output.out);
     assert_eq!(waves(&output.out), [20]);
 }
@@ -156,7 +156,7 @@ async fn event_gap_is_reported() {
 async fn json_prints_one_object_per_line_and_summary() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait", "--output", "json"];
-    let output = run(&[&agent(vec![wave(8), play_end(Outcome::Halted)]).await], &push).await;
+    let output = run(&[&agent(vec![wave(8), send_end(Outcome::Halted)]).await], &push).await;
     let lines: Vec<Value> = output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let items: Vec<&str> = lines.iter().map(|line| line["item"].as_str().unwrap()).collect();
     assert_eq!(items, ["begun", "event", "ended"]);
@@ -192,8 +192,8 @@ async fn no_quorum_lists_missing_voters() {
 
 #[tokio::test]
 async fn refusal_exits_5_with_next_step() {
-    let no = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
-    let script = Script { push: Some(Err(refusal::refused(&no))), ..Script::default() };
+    let quarantined = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
+    let script = Script { push: Some(Err(refusal::refused(&quarantined))), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let dir = tempfile::tempdir().unwrap();
     let output = run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
@@ -228,8 +228,8 @@ async fn usage_error_exits_64_without_requests() {
 }
 
 #[tokio::test]
-async fn events_are_followed_through_the_loss_of_an_agent() {
-    let item = |play| match play {
+async fn event_stream_fails_over_to_next_agent() {
+    let item = |step| match step {
         StreamStep::Send(Item::Event(event)) => StreamStep::Send(events_response::Item::Event(event)),
         _ => panic!("no event"),
     };
@@ -255,7 +255,7 @@ fn canary_soaked() -> StreamStep<Item> {
 }
 
 #[tokio::test]
-async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
+async fn until_canary_exits_0_while_rollout_continues() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--until", "canary"];
     let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), StreamStep::KeepOpen]).await;
@@ -267,7 +267,7 @@ async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
         output.out
     );
 
-    let failed = self::agent(vec![play_end(Outcome::RolledBack)]).await;
+    let failed = self::agent(vec![send_end(Outcome::RolledBack)]).await;
     assert_eq!(run(&[&failed], &push).await.code, Some(1), "it failed before the canary wave had soaked");
 }
 
@@ -284,10 +284,10 @@ async fn until_canary_keeps_finished_or_halted_exit_code() {
     ];
     for (phase, outcome, code) in cases {
         // The event stream shows that the canary wave had soaked.
-        let mut play = vec![canary_soaked()];
-        play.extend(phase.map(past_canary));
-        play.push(play_end(outcome));
-        let output = run(&[&agent(play).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
+        let mut steps = vec![canary_soaked()];
+        steps.extend(phase.map(past_canary));
+        steps.push(send_end(outcome));
+        let output = run(&[&agent(steps).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
         assert_eq!(output.code, Some(code), "{outcome:?}: {}{}", output.out, output.err);
     }
 }
@@ -300,11 +300,11 @@ async fn watch_without_id_includes_rolled_back_rollout() {
     picture.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
     let picture = StreamStep::Send(Item::Picture(picture));
     let first = agent(vec![picture, StreamStep::Fail(None)]).await;
-    let second = agent(vec![play_end(Outcome::RolledBack)]).await;
+    let second = agent(vec![send_end(Outcome::RolledBack)]).await;
     let output = run(&[&first, &second], &["watch", "--service", "web"]).await;
     assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
-    let asked: Vec<_> = [&first, &second].iter().map(|agent| agent.script().watched[0].rollout).collect();
-    assert_eq!(asked, [None, Some(7)], "the roll back itself would end with 0");
+    let received: Vec<_> = [&first, &second].iter().map(|agent| agent.script().watched[0].rollout).collect();
+    assert_eq!(received, [None, Some(7)], "the watch should follow r7, not its rollback");
 }
 
 #[tokio::test]
@@ -318,15 +318,15 @@ async fn timeout_without_quorum_reports_no_quorum() {
 }
 
 #[tokio::test]
-async fn timeout_without_response_claims_no_progress() {
+async fn timeout_without_any_response_exits_69() {
     // Accepts connections but never responds, like the kernel of a hung agent.
-    let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = mute.local_addr().unwrap().to_string();
+    let unresponsive = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = unresponsive.local_addr().unwrap().to_string();
     let watch = [&WATCH[..], &["--timeout", "500ms"]].concat();
     let output = ended(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.err.contains("no agent has answered"), "{}", output.err);
-    drop(mute);
+    drop(unresponsive);
 }
 
 #[tokio::test]
@@ -337,8 +337,8 @@ async fn watch_waits_for_channel_download() {
     let channel = Some(Channel { refused, ..Default::default() });
     let services = vec![ServiceStatus { service: "web".into(), channel, ..Default::default() }];
     let status = StreamStep::Send(Item::Picture(StatusResponse { services, ..Default::default() }));
-    let agent = agent(vec![status, play_end(Outcome::Completed)]).await;
-    agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
+    let agent = agent(vec![status, send_end(Outcome::Completed)]).await;
+    agent.script().watches.push_back(vec![send_end(Outcome::RolledBack)]);
     let output = run(&[&agent], &["watch", "web"]).await;
     assert!(output.code == Some(1) && output.out.contains("not been pushed yet"), "{}", output.out);
 }

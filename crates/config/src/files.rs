@@ -137,15 +137,15 @@ mod tests {
         list.join("\n").replace(&path.display().to_string(), "DIR")
     }
 
-    fn whole(path: &Path) -> crate::Settings {
+    fn load_settings(path: &Path) -> crate::Settings {
         match load(path).expect("valid configuration") {
             Loaded::Whole(settings) => *settings,
-            Loaded::Partial(partial) => panic!("{partial:?} leaves something to an instance"),
+            Loaded::Partial(partial) => panic!("expected complete settings, got {partial:?}"),
         }
     }
 
     fn write(folder: &Path, name: &str, text: impl AsRef<[u8]>) {
-        fs::write(folder.join(name), text).expect("write a test file");
+        fs::write(folder.join(name), text).expect("failed to write a test file");
     }
 
     #[test]
@@ -157,17 +157,17 @@ mod tests {
         for ignored in [".30-hidden.toml", "40-notes.txt", "50-old.toml~"] {
             write(folder.path(), ignored, "this is no TOML");
         }
-        let settings = whole(folder.path());
+        let settings = load_settings(folder.path());
         assert_eq!(settings.store, crate::Store::Directory { keep_releases: 7 });
         assert_eq!(settings.agent.log, "debug");
         assert_eq!(settings.agent.host.as_str(), "h1");
     }
 
     #[test]
-    fn one_file_is_enough() {
+    fn single_file_can_be_loaded() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "all.conf", crate::EXAMPLE);
-        assert_eq!(whole(&folder.path().join("all.conf")).cluster.name.as_str(), "demo");
+        assert_eq!(load_settings(&folder.path().join("all.conf")).cluster.name.as_str(), "demo");
     }
 
     #[test]
@@ -175,12 +175,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("all.toml");
         fs::write(&file, crate::EXAMPLE).unwrap();
-        let plain = whole(&file);
+        let plain = load_settings(&file);
         let windows = crate::EXAMPLE.replace('\n', "\r\n");
         let utf16 = format!("\u{feff}{windows}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [[b"\xef\xbb\xbf", windows.as_bytes()].concat(), utf16] {
             fs::write(&file, &bytes).unwrap();
-            assert_eq!(whole(&file), plain);
+            assert_eq!(load_settings(&file), plain);
         }
     }
 
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_missing_directory_is_a_problem() {
+    fn empty_or_missing_directory_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(problems(folder.path()), "DIR: contains no *.toml file");
         let gone = folder.path().join("gone");

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_is_named_only_if_it_causes_the_error() {
+    fn lookalike_is_reported_only_if_it_causes_the_error() {
         for (text, expected) in [
             ("[agent]\nhost =\u{a0}\"h1\"", "a.toml:2: column 7 has a no-break space (U+00A0); replace it"),
             ("\u{a0} [agent]", "a.toml:1: column 1 has a no-break space"),

@@ -190,18 +190,18 @@ mod tests {
     fn a_token_needs_the_issuer_and_every_claim() {
         let ci = ci("oidc = { issuer = 'https://ci.example', claims = { project_id = '7', ref = 'main' } }")
             .unwrap();
-        let is = |issuer: &str, claims: &[(&str, &str)]| {
+        let matches = |issuer: &str, claims: &[(&str, &str)]| {
             let claims = claims.iter().map(|&(name, value)| (name.into(), value.into())).collect();
             ci.is(&Owner::Token { issuer: issuer.into(), claims })
         };
-        assert!(is("https://ci.example", &[("project_id", "7"), ("ref", "main"), ("more", "x")]));
-        assert!(!is("https://other.example", &[("project_id", "7"), ("ref", "main")]));
-        assert!(!is("https://ci.example", &[("project_id", "7"), ("ref", "topic")]));
-        assert!(!is("https://ci.example", &[("project_id", "7")]));
+        assert!(matches("https://ci.example", &[("project_id", "7"), ("ref", "main"), ("more", "x")]));
+        assert!(!matches("https://other.example", &[("project_id", "7"), ("ref", "main")]));
+        assert!(!matches("https://ci.example", &[("project_id", "7"), ("ref", "topic")]));
+        assert!(!matches("https://ci.example", &[("project_id", "7")]));
     }
 
     #[test]
-    fn two_rules_must_not_fit_a_token_equally() {
+    fn ambiguous_token_rules_are_rejected() {
         let rule = |more| {
             format!("oidc = {{ issuer = 'https://ci.example', claims = {{ project_id = '7', {more} }} }}")
         };
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn overly_broad_rule_is_rejected() {
-        for (more, why) in [
+        for (more, expected) in [
             ("oidc.issuer = 'https://ci.example'", "needs an id"),
             (
                 "oidc = { issuer = 'https://ci.example', claims = { project_id = '7', sub = 'x' } }",
@@ -237,7 +237,7 @@ mod tests {
             ("services = []", "omit it"),
         ] {
             let problem = ci(more).unwrap_err();
-            assert!(problem.contains(why), "{more}: {problem}");
+            assert!(problem.contains(expected), "{more}: {problem}");
         }
     }
 }

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_that_would_count_as_none_is_refused() {
+    fn sub_millisecond_durations_are_rejected() {
         assert!(problems("soak = \"0.0001s\"").starts_with("p.toml: soak: is less than a millisecond"));
         assert!(problems("stop_grace = \"10us\"").contains("stop_grace"));
         assert_eq!(policy("soak = \"0s\"", "p.toml").unwrap().soak, Duration::ZERO);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contract_waits_up_to_90_days() {
+    fn contract_after_is_limited_to_90_days() {
         for (value, is_valid) in
             [("'0s'", true), ("'90days'", true), ("'91days'", false), ("'never'", false), ("1", false)]
         {
@@ -243,7 +243,7 @@ mod tests {
             healthy = "4s"
             join = "1day"
         "#;
-        let count = |count| NonZeroU32::new(count).expect("not zero");
+        let count = |count| NonZeroU32::new(count).expect("the count should be nonzero");
         let expected = Policy {
             beside: true,
             downtime: true,

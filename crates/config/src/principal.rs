@@ -73,21 +73,21 @@ mod tests {
 
     #[test]
     fn roles_and_permission_sets_match_by_name() {
-        let is = |text: &str, account: &str, is_role, name: &str| {
+        let matches = |text: &str, account: &str, is_role, name: &str| {
             text.parse::<Principal>().unwrap().is("aws", account, is_role, name)
         };
         let deploy = "arn:aws:iam::123456789012:role/ops/Deploy";
-        assert!(is(deploy, "123456789012", true, "Deploy"));
-        assert!(!is(deploy, "999999999999", true, "Deploy"), "the same name in another account");
-        assert!(!is(deploy, "123456789012", false, "Deploy"), "a user of that name");
-        assert!(!is(deploy, "123456789012", true, "Deploy2"));
-        assert!(is("arn:aws:sts::123456789012:assumed-role/Deploy/ann", "123456789012", true, "Deploy"));
+        assert!(matches(deploy, "123456789012", true, "Deploy"));
+        assert!(!matches(deploy, "999999999999", true, "Deploy"), "the same name in another account");
+        assert!(!matches(deploy, "123456789012", false, "Deploy"), "a user of that name");
+        assert!(!matches(deploy, "123456789012", true, "Deploy2"));
+        assert!(matches("arn:aws:sts::123456789012:assumed-role/Deploy/ann", "123456789012", true, "Deploy"));
         let admins = "arn:aws:iam::123456789012:role/aws-reserved/sso.amazonaws.com/AWSReservedSSO_Admin_*";
-        assert!(is(admins, "123456789012", true, "AWSReservedSSO_Admin_0123456789abcdef"));
+        assert!(matches(admins, "123456789012", true, "AWSReservedSSO_Admin_0123456789abcdef"));
         for other in
             ["AWSReservedSSO_Admin_Junior_0123456789abcdef", "AWSReservedSSO_Admin_", "AWSReservedSSO_Admin"]
         {
-            assert!(!is(admins, "123456789012", true, other), "{other}");
+            assert!(!matches(admins, "123456789012", true, other), "{other}");
         }
     }
 

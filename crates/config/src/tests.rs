@@ -111,14 +111,14 @@ fn example_parses_to_expected_settings() {
 }
 
 #[test]
-fn without_probe_and_balancer_a_service_is_headless() {
+fn probe_and_balancer_are_optional() {
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", "[service.job]\nport = 9\n")]).unwrap();
     let job = &settings.services[&"job".parse().unwrap()];
     assert_eq!((&job.probe, &job.balancer), (&None, &None));
 }
 
 #[test]
-fn a_tcp_probe_needs_nothing_else() {
+fn tcp_probe_requires_only_its_kind() {
     let more = "[service.job]\nport = 9\nprobe = { kind = \"tcp\" }\n";
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap();
     let probe = settings.services[&"job".parse().unwrap()].probe.clone();
@@ -378,7 +378,7 @@ fn terraform_generated_config_is_valid() {
 }
 
 #[test]
-fn a_command_is_in_the_release_and_a_hook_is_outside() {
+fn command_must_be_relative_and_hook_absolute() {
     for (line, problem) in [
         ("command = ['/bin/sh']", "relative to the release"),
         ("command = ['bin/../../x']", "relative to the release"),

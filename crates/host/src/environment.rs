@@ -161,12 +161,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_finds_its_programs_on_nixos_too() {
+    fn default_environment_includes_nixos_paths() {
         let elsewhere = host_defaults(Path::new("/no/such/folder"));
         assert_eq!(Vec::from_iter(elsewhere.values()), ["/usr/local/bin:/usr/bin:/bin"]);
         let on_nixos = host_defaults(Path::new("/proc"));
         assert_eq!(on_nixos["PATH"], "/usr/local/bin:/usr/bin:/bin:/proc");
         assert_eq!(Vec::from_iter(on_nixos.keys()), ["LOCALE_ARCHIVE", "PATH", "TZDIR"]);
-        assert!(on_nixos.keys().all(|name| is_host_default(name)), "one of them would enter an image");
+        assert!(on_nixos.keys().all(|name| is_host_default(name)), "a host default would leak into images");
     }
 }

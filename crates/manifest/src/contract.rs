@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_steps_of_a_script_count() {
+    fn contract_digest_ignores_store_hash_in_shebang() {
         let script = |hash: &str, steps| {
             contract_digest(&format!("#!/nix/store/{}-bash/bin/sh\n{steps}", hash.repeat(32))).0
         };

@@ -88,7 +88,7 @@ fn mistakes_in(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn ignored_settings_that_resemble_ours_are_named() {
+fn misspelled_and_misplaced_settings_are_reported() {
     for (text, expected) in [
         ("[Schema]\ngeneration = 1", "[Schema] is ignored; did you mean [schema]?"),
         ("[shcemas]", "[shcemas] is ignored"),
@@ -113,7 +113,7 @@ fn ignored_settings_that_resemble_ours_are_named() {
 }
 
 #[test]
-fn correct_and_unrelated_settings_are_no_mistakes() {
+fn valid_and_unrelated_settings_are_not_reported() {
     for text in [
         "[schema]\ngeneration = 1\ntolerates = 0\n[environment]\nGENERATION = '1'\nSCHEMA = 'public'",
         "[environment.production]\n[environment.staging-2]",
@@ -125,7 +125,7 @@ fn correct_and_unrelated_settings_are_no_mistakes() {
 }
 
 #[test]
-fn a_misnamed_file_is_named() {
+fn misnamed_manifest_is_reported() {
     for name in ["Deployinator.toml", ".deployinator.toml", "deploynator.toml", "deployinator.yml"] {
         let root = tempfile::tempdir().unwrap();
         for name in [name, ".deployinatorignore", "pyproject.toml"] {

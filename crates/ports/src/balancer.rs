@@ -118,22 +118,22 @@ mod tests {
         let unused = |reason: &str| TargetHealth::Unused { reason: reason.to_owned() };
         let absent = TargetHealth::Absent;
         let initial = TargetHealth::Initial;
-        let serves = TargetHealth::InService;
+        let in_service = TargetHealth::InService;
         let draining = TargetHealth::Draining;
         for (all, one) in [
             (vec![&absent, &absent], TargetHealth::Absent),
-            (vec![&serves, &serves], TargetHealth::InService),
-            (vec![&serves, &absent], TargetHealth::Initial),
-            (vec![&serves, &initial], TargetHealth::Initial),
-            (vec![&serves, &draining], TargetHealth::Initial),
+            (vec![&in_service, &in_service], TargetHealth::InService),
+            (vec![&in_service, &absent], TargetHealth::Initial),
+            (vec![&in_service, &initial], TargetHealth::Initial),
+            (vec![&in_service, &draining], TargetHealth::Initial),
             (vec![&initial, &draining], TargetHealth::Initial),
             (vec![&absent, &draining], TargetHealth::Draining),
             (vec![&draining, &draining], TargetHealth::Draining),
-            (vec![&serves, &unhealthy("502")], unhealthy("instance 1: 502")),
+            (vec![&in_service, &unhealthy("502")], unhealthy("instance 1: 502")),
             (vec![&unhealthy("502"), &draining], unhealthy("instance 0: 502")),
             (vec![&unhealthy("502")], unhealthy("502")),
             (vec![&unused("no listener")], unused("no listener")),
-            (vec![&serves, &unused("no listener")], unused("instance 1: no listener")),
+            (vec![&in_service, &unused("no listener")], unused("instance 1: no listener")),
             (vec![&unused("no listener"), &unhealthy("502")], unhealthy("instance 1: 502")),
             (vec![&initial], TargetHealth::Initial),
         ] {

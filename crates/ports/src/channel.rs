@@ -191,11 +191,11 @@ mod tests {
 
     #[test]
     fn prefix_match_needs_slash_and_rejects_dots() {
-        let below = |address| is_below(address, "https://h/web/");
-        assert!(["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"].into_iter().all(below));
+        let is_under_prefix = |address| is_below(address, "https://h/web/");
+        assert!(["https://h/web", "https://h/web/1.tar.zst?a=..#sha256=0"].into_iter().all(is_under_prefix));
         let outside =
             ["https://h/web2/a", "http://h/web/a", "https://h/web/../api/a", "https://h/web/%2E%2e%2fapi"];
-        assert!(!outside.into_iter().any(below));
+        assert!(!outside.into_iter().any(is_under_prefix));
         assert!(!is_below("https://h.evil/a", "https://h/"));
     }
 
@@ -213,15 +213,15 @@ mod tests {
         }
         let file: Address = "file:///srv/web".parse().unwrap();
         assert_eq!(file, Address::File("/srv/web".into()));
-        let Ok(Address::Http(web)) = "http://[::1]:8080/web".parse::<Address>() else { panic!("no address") };
+        let Ok(Address::Http(web)) = "http://[::1]:8080/web".parse::<Address>() else { panic!("expected a web address") };
         assert_eq!((web.host(), web.port(), web.path.as_str()), ("::1", Some(8080), "/web"));
-        let Ok(Address::Https(web)) = "https://a.b/".parse::<Address>() else { panic!("no address") };
+        let Ok(Address::Https(web)) = "https://a.b/".parse::<Address>() else { panic!("expected a web address") };
         assert_eq!((web.host(), web.port(), web.path.as_str()), ("a.b", None, "/"));
     }
 
     #[test]
     fn invalid_address_error_shows_valid_forms() {
-        for (text, why) in [
+        for (text, expected) in [
             ("/srv/web", InvalidAddress::Kind),
             ("ftp://host/web", InvalidAddress::Kind),
             ("s3://releases", InvalidAddress::S3),
@@ -238,7 +238,7 @@ mod tests {
             ("file:web", InvalidAddress::File),
             ("file:/", InvalidAddress::File),
         ] {
-            assert_eq!(text.parse::<Address>().unwrap_err(), why, "{text}");
+            assert_eq!(text.parse::<Address>().unwrap_err(), expected, "{text}");
         }
     }
 }

@@ -162,8 +162,8 @@ mod tests {
             (429, FaultKind::Throttled, "429"),
             (503, FaultKind::Transient, "503"),
         ] {
-            let (found, said) = head(status, &[]).unwrap_err();
-            assert!(found == kind && said.contains(message), "{status}: {found:?}, {said}");
+            let (found, text) = head(status, &[]).unwrap_err();
+            assert!(found == kind && text.contains(message), "{status}: {found:?}, {text}");
         }
     }
 

@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn probe_descriptions_are_distinct() {
         let timeout = Duration::from_secs(1);
-        let command = |words: &[&str]| ProbeSpec::Command {
-            argv: words.iter().map(ToString::to_string).collect(),
+        let command = |arguments: &[&str]| ProbeSpec::Command {
+            argv: arguments.iter().map(ToString::to_string).collect(),
             timeout,
         };
         let table = [
@@ -120,8 +120,8 @@ mod tests {
             (command(&["/bin/check", "--port=80"]), "run /bin/check --port=80"),
             (command(&["/bin/check", "a b", ""]), "run /bin/check \"a b\" \"\""),
         ];
-        for (spec, words) in table {
-            assert_eq!(spec.to_string(), words);
+        for (spec, expected) in table {
+            assert_eq!(spec.to_string(), expected);
         }
     }
 }

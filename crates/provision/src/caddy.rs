@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_caddy_that_0_4_installed_is_still_ours() {
+    fn caddy_installed_by_0_4_is_recognised() {
         let caddyfile = Some(OWN_CADDYFILE.replace("/run/caddy/", "/var/lib/caddy/"));
         assert!(Caddy { caddyfile, ..Caddy::default() }.is_ours());
     }

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_cannot_cut_off_the_host_or_the_user() {
+    fn invalid_or_lockout_edits_are_rejected() {
         for (text, cause) in [
             ("agent.state_dir = '/srv'", "agent.state_dir cannot be changed"),
             ("people.ann.role = 'viewer'", "no longer be an admin"),

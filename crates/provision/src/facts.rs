@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_are_read_between_the_output_of_login_scripts() {
+    fn parser_ignores_login_script_output() {
         let lines = [
             "systemd ",
             "system Linux",

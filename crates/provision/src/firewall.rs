@@ -241,7 +241,7 @@ Anywhere                   ALLOW IN    10.0.0.7
     }
 
     #[test]
-    fn only_the_zones_of_firewalld_that_are_in_use_count() {
+    fn inactive_firewalld_zones_are_ignored() {
         let zones = r#"home
   target: default
   ports: 7100/tcp

@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn replacement_keeps_its_ca_when_resumed_and_reuses_no_key() {
+    fn ca_replacement_issues_new_keys_only_once() {
         let home = tempfile::tempdir().unwrap();
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.initialize().unwrap();

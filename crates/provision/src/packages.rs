@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_remedy_fits_the_distribution() {
+    fn install_hint_depends_on_distribution() {
         for (ids, package, part) in [
             ("ubuntu debian", "caddy", "sources.list.d"),
             ("amzn fedora", "caddy", "epel-9"),

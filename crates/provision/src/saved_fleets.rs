@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fleet_follows_its_hosts_unless_it_is_reached_indirectly() {
+    fn saved_addresses_are_updated_unless_tunnelled() {
         let hosts = |numbers: &[u8]| -> Vec<SocketAddr> {
             numbers.iter().map(|&number| ([10, 0, 0, number], 7100).into()).collect()
         };
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_without_a_folder_has_no_fleet_in_use() {
+    fn missing_or_empty_file_selects_no_default_fleet() {
         assert_eq!(Fleets::at(Path::new("/dev/null")).default_name(), Ok(None));
         let home = tempfile::tempdir().unwrap();
         let fleets = Fleets::at(home.path());

@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn the_script_names_its_fault() {
+    fn script_failures_are_classified() {
         let request = Request::Write { path: "/dev/null/folder/file".to_owned(), mode: 0o600, content: b"" };
         assert_eq!(error(&run_locally("", &[request])).fault, Fault::Write);
         let refused = run_locally("echo 'sudo: a password is required'; exit 1", &[]);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn the_package_removes_trees_as_setup_does() {
+    fn debian_postrm_embeds_the_removal_script() {
         let (_, functions) = include_str!("scripts/remove.sh").split_once("\n\n").unwrap();
         assert!(include_str!("../../../packaging/debian/postrm").contains(functions));
     }

@@ -14,13 +14,13 @@ use tokio::{
 };
 use ui::Server;
 
-struct Site {
+struct Fixture {
     agent: FakeAgent,
     host: String,
     root: String,
 }
 
-impl Site {
+impl Fixture {
     async fn send(&self, request: &str, host: &str, headers: &[&str]) -> String {
         let mut stream = TcpStream::connect(&self.host).await.unwrap();
         let headers = [headers, &["Connection: close"]].concat().join("\r\n");
@@ -59,7 +59,7 @@ fn commands(page: &str) -> Vec<String> {
     markup.map(|it| it.split(['<', '>']).step_by(2).collect()).collect()
 }
 
-async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Site)) {
+async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Fixture)) {
     let services = vec![v1::ServiceStatus { service: "web".into(), ..service }];
     let status = v1::StatusResponse { services, ..Default::default() };
     let script = Script {
@@ -71,26 +71,26 @@ async fn with_service(service: v1::ServiceStatus, test: impl AsyncFnOnce(&Site))
     let client = Client::new(vec![agent.address().clone()]);
     let server = Server::bind(0).await.unwrap();
     let url: http::Uri = server.url().parse().unwrap();
-    let site = Site { agent, host: url.authority().unwrap().to_string(), root: url.path().into() };
+    let fixture = Fixture { agent, host: url.authority().unwrap().to_string(), root: url.path().into() };
     tokio::select! {
         never = server.serve(&client, status, vec!["--tls".into(), "/my keys".into()]) => match never {},
-        ended = timeout(Duration::from_secs(45), test(&site)) => ended.expect("the page to show the awaited text"),
+        result = timeout(Duration::from_secs(45), test(&fixture)) => result.expect("timed out waiting for the page"),
     }
 }
 
-async fn with_site(test: impl AsyncFnOnce(&Site)) {
+async fn with_fixture(test: impl AsyncFnOnce(&Fixture)) {
     with_service(v1::ServiceStatus::default(), test).await;
 }
 
 #[tokio::test]
-async fn other_users_need_the_token_of_this_start() {
-    with_site(async |site| {
-        assert_eq!((code(&site.get("", &[]).await), site.root.len()), ("200", 34));
+async fn requests_require_the_current_token() {
+    with_fixture(async |fixture| {
+        assert_eq!((code(&fixture.get("", &[]).await), fixture.root.len()), ("200", 34));
         let other: http::Uri = Server::bind(0).await.unwrap().url().parse().unwrap();
-        for path in ["/", "//", "/page.css", "/services/web", &site.root[..32], other.path()] {
-            let response = site.send(&format!("GET {path}"), &site.host, &[]).await;
+        for path in ["/", "//", "/page.css", "/services/web", &fixture.root[..32], other.path()] {
+            let response = fixture.send(&format!("GET {path}"), &fixture.host, &[]).await;
             assert_eq!(code(&response), "403", "{path}");
-            assert!(!response.contains(&site.root[1..33]));
+            assert!(!response.contains(&fixture.root[1..33]));
         }
     })
     .await;
@@ -98,19 +98,19 @@ async fn other_users_need_the_token_of_this_start() {
 
 #[tokio::test]
 async fn server_listens_only_on_loopback() {
-    with_site(async |site| {
+    with_fixture(async |fixture| {
         // This would fail if the server had the port on all addresses.
-        std::net::TcpListener::bind(site.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
+        std::net::TcpListener::bind(fixture.host.replace("127.0.0.1", "127.0.0.2")).unwrap();
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_rebound_name_is_refused_even_with_the_token() {
-    with_site(async |site| {
-        let request = format!("GET {}", site.root);
-        let named = |name| site.host.replace("127.0.0.1", name);
-        assert_eq!(code(&site.send(&request, &named("localhost"), &[]).await), "200");
+async fn foreign_host_header_is_refused_despite_token() {
+    with_fixture(async |fixture| {
+        let request = format!("GET {}", fixture.root);
+        let named = |name| fixture.host.replace("127.0.0.1", name);
+        assert_eq!(code(&fixture.send(&request, &named("localhost"), &[]).await), "200");
         for host in [
             named("other.example"),
             named("localhost.example"),
@@ -118,7 +118,7 @@ async fn a_rebound_name_is_refused_even_with_the_token() {
             "localhost".into(),
             String::new(),
         ] {
-            let response = site.send(&request, &host, &[]).await;
+            let response = fixture.send(&request, &host, &[]).await;
             assert!(code(&response) == "403" && response.contains("ssh -L"), "{host}: {response}");
         }
     })
@@ -127,10 +127,10 @@ async fn a_rebound_name_is_refused_even_with_the_token() {
 
 #[tokio::test]
 async fn other_sites_may_only_navigate_to_the_page() {
-    with_site(async |site| {
+    with_fixture(async |fixture| {
         let cross = "Sec-Fetch-Site: cross-site";
         let navigate = "Sec-Fetch-Mode: navigate";
-        let own = format!("Origin: http://{}", site.host);
+        let own = format!("Origin: http://{}", fixture.host);
         for (headers, expected) in [
             (&["Sec-Fetch-Site: same-origin"][..], "200"),
             (&[own.as_str()], "200"),
@@ -141,7 +141,7 @@ async fn other_sites_may_only_navigate_to_the_page() {
             (&["Origin: http://other.example"], "403"),
             (&["Origin: null"], "403"),
         ] {
-            assert_eq!(code(&site.get("", headers).await), expected, "{headers:?}");
+            assert_eq!(code(&fixture.get("", headers).await), expected, "{headers:?}");
         }
     })
     .await;
@@ -149,9 +149,9 @@ async fn other_sites_may_only_navigate_to_the_page() {
 
 #[tokio::test]
 async fn only_get_is_allowed() {
-    with_site(async |site| {
+    with_fixture(async |fixture| {
         for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
-            assert_eq!(code(&site.send(&format!("{method} {}", site.root), &site.host, &[]).await), "405");
+            assert_eq!(code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await), "405");
         }
     })
     .await;
@@ -159,7 +159,7 @@ async fn only_get_is_allowed() {
 
 #[tokio::test]
 async fn every_response_forbids_frames_referrers_and_foreign_content() {
-    with_site(async |site| {
+    with_fixture(async |fixture| {
         for (path, expected) in [
             ("", "200"),
             ("page.js", "200"),
@@ -167,7 +167,7 @@ async fn every_response_forbids_frames_referrers_and_foreign_content() {
             ("services/web/r9", "404"),
             ("../Cargo.toml", "404"),
         ] {
-            let response = site.get(path, &[]).await;
+            let response = fixture.get(path, &[]).await;
             assert_eq!(code(&response), expected, "{path}");
             for rule in ["default-src 'none'", "frame-ancestors 'none'", "no-referrer", "nosniff", "no-store"]
             {
@@ -179,7 +179,7 @@ async fn every_response_forbids_frames_referrers_and_foreign_content() {
 }
 
 #[tokio::test]
-async fn markup_in_any_field_stays_text() {
+async fn markup_is_escaped_in_every_field() {
     let release = Some(v1::Release::default());
     let mut service = v1::ServiceStatus {
         active: Some(v1::Rollout {
@@ -196,9 +196,9 @@ async fn markup_in_any_field_stays_text() {
         ..Default::default()
     };
     service.edit_texts("", |_, text| *text = "\"><xmp>".into());
-    with_service(service, async |site| {
+    with_service(service, async |fixture| {
         for path in ["", "services/web", "services/web/r0"] {
-            let page = site.get(path, &[]).await;
+            let page = fixture.get(path, &[]).await;
             assert!(page.contains("&quot;&gt;&lt;xmp&gt;") && !page.contains("<xmp"), "{page}");
         }
     })
@@ -214,11 +214,11 @@ async fn only_remedies_become_commands_and_they_are_quoted() {
         remedies: vec![v1::Remedy { command: command.into(), ..Default::default() }],
         ..Default::default()
     };
-    with_service(v1::ServiceStatus { holds: vec![hold], ..Default::default() }, async |site| {
+    with_service(v1::ServiceStatus { holds: vec![hold], ..Default::default() }, async |fixture| {
         let expected = ["succeeded", "failed", "retry"].map(|verdict| {
             format!("deployinator migration resolve '$(id)' {verdict} --reason WHY --tls '/my keys'")
         });
-        assert_eq!(commands(&site.get("", &[]).await), expected);
+        assert_eq!(commands(&fixture.get("", &[]).await), expected);
     })
     .await;
 }
@@ -227,18 +227,18 @@ async fn only_remedies_become_commands_and_they_are_quoted() {
 async fn a_hold_of_an_older_agent_has_commands_too() {
     let ends_when = "you resume it: `deployinator resume web`".into();
     let holds = vec![v1::Hold { name: "paused".into(), ends_when, ..Default::default() }];
-    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |site| {
-        assert_eq!(commands(&site.get("", &[]).await), ["deployinator resume web --tls '/my keys'"]);
+    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |fixture| {
+        assert_eq!(commands(&fixture.get("", &[]).await), ["deployinator resume web --tls '/my keys'"]);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_wait_for_a_system_change_has_its_command() {
+async fn system_change_hold_shows_its_command() {
     let ends_when = "it is back; see its slot: `deployinator locks list --service @system`".into();
     let holds = vec![v1::Hold { needs_person: Some(false), ends_when, ..Default::default() }];
-    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |site| {
-        assert!(commands(&site.get("services/web", &[]).await).iter().any(|it| it.contains("@system")));
+    with_service(v1::ServiceStatus { holds, ..Default::default() }, async |fixture| {
+        assert!(commands(&fixture.get("services/web", &[]).await).iter().any(|it| it.contains("@system")));
     })
     .await;
 }
@@ -253,8 +253,8 @@ async fn abort_hint_lists_services_unless_irreversible() {
             ..Default::default()
         });
         let database = Some(v1::Database { floor, ..Default::default() });
-        with_service(v1::ServiceStatus { active, database, ..Default::default() }, async |site| {
-            let page = site.get("services/web", &[]).await;
+        with_service(v1::ServiceStatus { active, database, ..Default::default() }, async |fixture| {
+            let page = fixture.get("services/web", &[]).await;
             assert_eq!(page.contains("roll back web, worker"), is_offered);
             assert_eq!(page.contains("deployinator abort"), is_offered);
         })
@@ -265,17 +265,17 @@ async fn abort_hint_lists_services_unless_irreversible() {
 #[tokio::test]
 async fn many_tabs_share_one_poll() {
     let started = Instant::now();
-    with_site(async |site| {
+    with_fixture(async |fixture| {
         for _ in 0..100 {
-            site.get("", &[]).await;
+            fixture.get("", &[]).await;
         }
-        assert!(site.agent.script().followed.len() as u64 <= 1 + started.elapsed().as_secs());
+        assert!(fixture.agent.script().followed.len() as u64 <= 1 + started.elapsed().as_secs());
     })
     .await;
 }
 
 #[tokio::test]
-async fn nothing_is_healthy_while_the_fleet_does_not_answer() {
+async fn unreachable_fleet_is_not_shown_as_healthy() {
     let host = v1::HostStatus {
         availability: v1::Availability::In.into(),
         counted: true,
@@ -284,11 +284,11 @@ async fn nothing_is_healthy_while_the_fleet_does_not_answer() {
     };
     let deployed =
         v1::ServiceStatus { completed: Some(Default::default()), hosts: vec![host], ..Default::default() };
-    with_service(deployed, async |site| {
-        let status = site.agent.script().status.take();
-        assert!(!site.wait_for("", "The fleet does not answer").await.contains("Healthy"));
-        site.agent.script().status = status;
-        site.wait_for("", "Healthy").await;
+    with_service(deployed, async |fixture| {
+        let status = fixture.agent.script().status.take();
+        assert!(!fixture.wait_for("", "The fleet does not answer").await.contains("Healthy"));
+        fixture.agent.script().status = status;
+        fixture.wait_for("", "Healthy").await;
     })
     .await;
 }
@@ -298,18 +298,18 @@ async fn host_row_shows_restarts_and_memory() {
     let instances = vec![v1::Instance { pid: Some(7), restarts: 2, ended: None }];
     let health = v1::Health { instances, memory_bytes: Some(84 << 20), ..Default::default() };
     let hosts = vec![v1::HostStatus { health: Some(health), ..Default::default() }];
-    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |site| {
-        site.wait_for("services/web", "2 restarts · memory 84 MiB").await;
+    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |fixture| {
+        fixture.wait_for("services/web", "2 restarts · memory 84 MiB").await;
     })
     .await;
 }
 
 #[tokio::test]
-async fn the_timeline_says_when_events_are_gone() {
+async fn timeline_reports_pruned_events() {
     use v1::events_response::Item;
     with_service(
         v1::ServiceStatus { active: Some(Default::default()), ..Default::default() },
-        async |site| {
+        async |fixture| {
             let began = v1::Event {
                 cursor: Some(Default::default()),
                 service: Some("web".into()),
@@ -317,10 +317,10 @@ async fn the_timeline_says_when_events_are_gone() {
                 detail: Some(v1::event::Detail::RolloutBegan(Default::default())),
                 ..Default::default()
             };
-            site.agent.script().events.push_front(vec![StreamStep::Send(Item::Event(began))]);
-            assert!(!site.wait_for("services/web", "id=\"phases\"").await.contains("are gone"));
-            site.agent.script().events.push_front(vec![StreamStep::Send(Item::Gap(Default::default()))]);
-            site.wait_for("services/web", "are gone").await;
+            fixture.agent.script().events.push_front(vec![StreamStep::Send(Item::Event(began))]);
+            assert!(!fixture.wait_for("services/web", "id=\"phases\"").await.contains("are gone"));
+            fixture.agent.script().events.push_front(vec![StreamStep::Send(Item::Gap(Default::default()))]);
+            fixture.wait_for("services/web", "are gone").await;
         },
     )
     .await;
@@ -328,8 +328,8 @@ async fn the_timeline_says_when_events_are_gone() {
 
 #[tokio::test]
 async fn a_service_without_a_release_is_not_healthy() {
-    with_site(async |site| {
-        let page = site.wait_for("", "web is not deployed yet").await;
+    with_fixture(async |fixture| {
+        let page = fixture.wait_for("", "web is not deployed yet").await;
         assert!(page.contains("<title>Not deployed") && !page.contains("Healthy"), "{page}");
         assert!(page.contains("No host is in service"), "{page}");
     })
@@ -337,7 +337,7 @@ async fn a_service_without_a_release_is_not_healthy() {
 }
 
 #[tokio::test]
-async fn rollback_is_named_and_counts_only_the_hosts_that_go_back() {
+async fn rollback_progress_counts_only_affected_hosts() {
     use v1::PartState::{Changed, Failed, Pending};
 
     let part =
@@ -347,10 +347,10 @@ async fn rollback_is_named_and_counts_only_the_hosts_that_go_back() {
     let parts = vec![part("h1", None, Changed), part("h2", None, Changed)];
     let kind = v1::RolloutKind::RollbackOf.into();
     let active = Some(v1::Rollout { id: 9, kind, rollback_of: Some(7), parts, ..Default::default() });
-    with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
-        site.agent.script().history.rollouts = vec![failed];
+    with_service(v1::ServiceStatus { active, ..Default::default() }, async |fixture| {
+        fixture.agent.script().history.rollouts = vec![failed];
         for path in ["", "services/web"] {
-            let page = site.wait_for(path, "1 of 1 host").await;
+            let page = fixture.wait_for(path, "1 of 1 host").await;
             assert!(page.contains("web is rolling back") && !page.contains("2 of 2"), "{page}");
         }
     })
@@ -366,8 +366,8 @@ async fn the_advice_names_all_failing_hosts() {
         ..Default::default()
     };
     let hosts = [("h1", None), ("h2", None), ("h3", Some(9_000)), ("h4", Some(9_000))].map(host).into();
-    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |site| {
-        let page = site.wait_for("", "web is failing on h1, h2.").await;
+    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |fixture| {
+        let page = fixture.wait_for("", "web is failing on h1, h2.").await;
         assert!(page.contains("h3, h4 are unreachable"), "{page}");
         assert_eq!(commands(&page)[1], "deployinator logs --service web --tls '/my keys'");
     })
@@ -378,8 +378,8 @@ async fn the_advice_names_all_failing_hosts() {
 async fn the_reason_of_a_push_has_its_own_column() {
     let by = Some(v1::Operator { name: "ann".into(), reason: "fix the cart".into(), ..Default::default() });
     let active = Some(v1::Rollout { by, ..Default::default() });
-    with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
-        let page = site.wait_for("services/web", "<th>Reason</th>").await;
+    with_service(v1::ServiceStatus { active, ..Default::default() }, async |fixture| {
+        let page = fixture.wait_for("services/web", "<th>Reason</th>").await;
         assert!(page.contains(">fix the cart</td>") && page.contains(">ann</td>"), "{page}");
     })
     .await;
@@ -389,9 +389,9 @@ async fn the_reason_of_a_push_has_its_own_column() {
 async fn pages_show_the_live_commit() {
     let git_rev = Some(format!("{}-dirty", "1a2b".repeat(10)));
     let deployed = v1::ServiceStatus { completed: Some(Default::default()), git_rev, ..Default::default() };
-    with_service(deployed, async |site| {
+    with_service(deployed, async |fixture| {
         for page in ["", "services/web"] {
-            site.wait_for(page, "commit 1a2b1a2b1a2b with uncommitted changes").await;
+            fixture.wait_for(page, "commit 1a2b1a2b1a2b with uncommitted changes").await;
         }
     })
     .await;
@@ -413,8 +413,8 @@ async fn failed_job_shows_its_next_time_and_output_command() {
         ..Default::default()
     };
     let hosts = vec![v1::HostStatus { host: "h1".into(), ..Default::default() }];
-    with_service(v1::ServiceStatus { jobs: vec![job], hosts, ..Default::default() }, async |site| {
-        let page = site.wait_for("services/web", "timed out on h1").await;
+    with_service(v1::ServiceStatus { jobs: vec![job], hosts, ..Default::default() }, async |fixture| {
+        let page = fixture.wait_for("services/web", "timed out on h1").await;
         assert!(page.contains("due 1970-01-02 00:00:00 UTC"), "{page}");
         assert!(commands(&page).iter().any(|it| it.contains("runs logs h1.mail-1 --service web")), "{page}");
     })
@@ -431,8 +431,8 @@ async fn overview_shows_failed_and_stalled_jobs() {
     ];
     let completed = Some(v1::Release { id: "dir-1111".into(), ..Default::default() });
     let hosts = vec![v1::HostStatus { availability: v1::Availability::In.into(), ..Default::default() }];
-    with_service(v1::ServiceStatus { jobs, completed, hosts, ..Default::default() }, async |site| {
-        let page = site.wait_for("", "Job mail failed").await;
+    with_service(v1::ServiceStatus { jobs, completed, hosts, ..Default::default() }, async |fixture| {
+        let page = fixture.wait_for("", "Job mail failed").await;
         assert!(page.contains("Job sync cannot start"), "{page}");
         assert!(page.contains("2 jobs need action"), "{page}");
     })

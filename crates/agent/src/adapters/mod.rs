@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_build_without_aws_names_the_key_that_needs_it() {
+    async fn aws_keys_are_rejected_without_aws_support() {
         for (line, key) in [
             ("channel.url = \"s3://releases/web\"", "channel.url = \"s3://…\""),
             ("secrets.PASSWORD = \"ssm:/web\"", "service.NAME.secrets"),
@@ -162,8 +162,8 @@ mod tests {
                 ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
                 ("20.toml".to_owned(), format!("[service.web]\n{line}\n")),
             ];
-            let settings = config::parse("/etc/d", &sources).expect("the configuration is valid");
-            let message = Adapters::open(&settings).await.err().expect("AWS is unsupported").to_string();
+            let settings = config::parse("/etc/d", &sources).expect("the configuration should be valid");
+            let message = Adapters::open(&settings).await.err().expect("AWS keys should be rejected").to_string();
             assert_eq!(
                 message,
                 format!("{key} needs AWS, but this build has no AWS support; build with --features aws")
@@ -173,7 +173,7 @@ mod tests {
             ("10.toml".to_owned(), config::EXAMPLE.to_owned()),
             ("20.toml".to_owned(), "service.web.channel.url = \"https://releases.example/web\"".to_owned()),
         ];
-        let settings = config::parse("/etc/d", &plain).expect("the configuration is valid");
-        assert!(Adapters::open(&settings).await.expect("AWS is not needed").aws.is_none());
+        let settings = config::parse("/etc/d", &plain).expect("the configuration should be valid");
+        assert!(Adapters::open(&settings).await.expect("AWS should not be needed").aws.is_none());
     }
 }

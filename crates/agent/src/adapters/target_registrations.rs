@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_stays_readable() {
+    fn v1_format_is_readable() {
         let dir = tempfile::tempdir().unwrap();
         let text = r#"{"version":"v1","left":5,"targets":[{"group":"arn:web","id":"10.0.0.1","port":80,"zone":"all","quic_server_id":null}]}"#;
         std::fs::write(dir.path().join(FILE), text).unwrap();

@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejected_proposal_has_no_effect_but_an_undecided_one_may() {
+    fn only_undecided_proposal_may_have_been_applied() {
         assert!(!may_be_taken(&Status::failed_precondition("this agent does not lead")));
         assert!(!may_be_taken(&Status::unavailable("this agent is in no cluster yet")));
         let mut undecided = Status::failed_precondition("not seen committed");
@@ -62,11 +62,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_connection_has_no_effect_but_a_broken_one_may() {
-        let of = |kind: io::ErrorKind| Status::from_error(Box::new(io::Error::from(kind)));
-        assert!(!may_be_taken(&of(io::ErrorKind::ConnectionRefused)));
+    fn request_may_be_applied_unless_connect_failed() {
+        let status_of = |kind: io::ErrorKind| Status::from_error(Box::new(io::Error::from(kind)));
+        assert!(!may_be_taken(&status_of(io::ErrorKind::ConnectionRefused)));
         assert!(!may_be_taken(&Status::from_error(Box::new(ConnectError::Plaintext))));
-        assert!(may_be_taken(&of(io::ErrorKind::ConnectionReset)));
+        assert!(may_be_taken(&status_of(io::ErrorKind::ConnectionReset)));
         assert!(may_be_taken(&Status::deadline_exceeded("no answer in time")));
     }
 }

@@ -72,7 +72,7 @@ async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
         () = &mut planning => panic!("the node lost leadership"),
     };
     let is_silent =
-        |host| fleet.hosts[host].services.values().all(|here| here.availability == Availability::Unknown);
+        |host| fleet.hosts[host].services.values().all(|service| service.availability == Availability::Unknown);
     assert_eq!((is_silent(&gone), is_silent(&back)), (true, false));
     link.node().halt().await;
 }
@@ -108,8 +108,8 @@ async fn an_uncommitted_plan_is_retried_without_a_state_change() {
 
     let mut state = link.node().state();
     let marked_silent = state.wait_for(|fleet| {
-        let here = fleet.hosts.get(link.host()).and_then(|host| host.services.get(&web));
-        here.is_some_and(|here| here.availability == Availability::Unknown)
+        let service = fleet.hosts.get(link.host()).and_then(|host| host.services.get(&web));
+        service.is_some_and(|service| service.availability == Availability::Unknown)
     });
     tokio::select! {
         marked_silent = timeout(TEST_TIMEOUT, marked_silent) => drop(marked_silent.expect("the uncommitted plan was not retried").unwrap()),

@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_founder_that_has_not_enrolled_keeps_its_seat() {
+    fn unenrolled_founder_stays_a_voter() {
         let founders: [NodeId; 3] = ["h1.a", "h2.b", "h3.example.c"].map(|node| node.parse().unwrap());
         let current = voting_hosts(&Fleet::default(), founders.iter());
         let candidates =
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn leaving_hosts_do_not_take_the_majority_with_them() {
+    fn leaving_hosts_are_demoted_to_preserve_quorum() {
         let hosts = |names: &str| -> BTreeSet<HostId> {
             names.split_whitespace().map(|name| name.parse().unwrap()).collect()
         };

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn long_details_leave_room_for_every_line_and_the_whole_command() {
+    fn truncation_keeps_every_line_and_the_command() {
         let details = (0..6).map(|number| format!("h{number}: {}", "é".repeat(350))).collect();
         let command = format!("`deployinator approve {}`", "a".repeat(600));
         let message = Message { details, next: vec![command.clone()], ..Message::default() };

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn rollout_that_has_left_the_history_still_gets_its_message() {
+    fn pruned_rollout_still_gets_a_message() {
         let ending =
             Ending { service: ServiceName::system(), rollout: RolloutId(7), outcome: Outcome::RolledBack };
         assert_eq!(ended(&Fleet::default(), &ending).unwrap().title, "rollout r7 of @system: rolled back");

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_former_names_of_crates_still_select_them() {
+    fn filter_accepts_former_crate_names() {
         for (configured, added) in [
             ("info,directory=debug", "dirstore=debug,"),
             ("info,program", "subprocess,"),

@@ -132,11 +132,11 @@ mod tests {
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
         ];
-        let named =
+        let address_of =
             |frozen: &TcpListener| frozen.local_addr().unwrap().to_string().parse::<Address>().unwrap();
         let history = v1::HistoryResponse { revision: 3, ..Default::default() };
         let live = FakeAgent::start(Script { history, ..Script::default() }).await;
-        let addresses = vec![named(&frozen[0]), named(&frozen[1]), live.address().clone()];
+        let addresses = vec![address_of(&frozen[0]), address_of(&frozen[1]), live.address().clone()];
         // The timeouts exceed the test's own, so only hedging can produce a response.
         let timeouts = Timeouts {
             connect: Duration::from_secs(60),
@@ -146,6 +146,6 @@ mod tests {
         let client = Client::with_timeouts(addresses, timeouts);
         let web = "web".parse().unwrap();
         let response = tokio::time::timeout(Duration::from_secs(30), client.history(&web, 0));
-        assert_eq!(response.await.expect("an answer").unwrap().revision, 3);
+        assert_eq!(response.await.expect("the live agent should respond").unwrap().revision, 3);
     }
 }

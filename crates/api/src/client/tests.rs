@@ -82,10 +82,10 @@ async fn silent_agent_times_out_within_five_seconds() {
 #[tokio::test]
 async fn a_refusal_is_final_and_keeps_its_next_step() {
     let refusal = Refusal::Quarantined { release: "abc".parse().unwrap(), reason: "exited".into() };
-    let no =
+    let refusing =
         FakeAgent::start(Script { push: Some(Err(refusal::refused(&refusal))), ..Script::default() }).await;
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
-    let error = client(&[no.address(), other.address()]).push(push()).await.unwrap_err();
+    let error = client(&[refusing.address(), other.address()]).push(push()).await.unwrap_err();
     assert_eq!(error.exit(), Exit::Rejected);
     assert_eq!(error.to_string(), "push /srv/web to web: release abc is quarantined: exited");
     assert!(error.next().unwrap().contains("quarantine release abc"));
@@ -152,8 +152,8 @@ async fn unknown_outcome_is_not_reported_as_no_quorum() {
     let pause = Operation::Pause(v1::PauseRequest { service: "web".into(), by: None });
     let error = client.operate(pause).await.unwrap_err();
     assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
-    let asked = one.script().operated.len() + two.script().operated.len();
-    assert_eq!(asked, 1, "a resent pause could hit the next rollout");
+    let requests = one.script().operated.len() + two.script().operated.len();
+    assert_eq!(requests, 1, "a resent pause could hit the next rollout");
 }
 
 #[tokio::test]
@@ -183,12 +183,12 @@ async fn a_status_of_several_megabytes_arrives() {
     };
     let large = v1::StatusResponse { services: vec![web], ..status(9, None) };
     let agent = FakeAgent::start(Script { status: Some(Ok(large)), ..Script::default() }).await;
-    let seen = client(&[agent.address()]).status(None).await.unwrap();
-    assert_eq!(seen.services[0].migrations.len(), 400);
+    let response = client(&[agent.address()]).status(None).await.unwrap();
+    assert_eq!(response.services[0].migrations.len(), 400);
 }
 
 #[tokio::test]
-async fn a_closed_connection_is_dialled_again() {
+async fn client_reconnects_after_connection_closes() {
     let script = Script { push: Some(Ok(pushed())), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -203,13 +203,13 @@ async fn a_closed_connection_is_dialled_again() {
                     tokio::task::yield_now().await;
                 }
             }
-            let near = connection.insert(proxy.accept().await.unwrap().0);
-            let mut far = tokio::net::TcpStream::connect(agent.address().to_string()).await.unwrap();
-            tokio::io::copy_bidirectional(near, &mut far).await
+            let inbound = connection.insert(proxy.accept().await.unwrap().0);
+            let mut outbound = tokio::net::TcpStream::connect(agent.address().to_string()).await.unwrap();
+            tokio::io::copy_bidirectional(inbound, &mut outbound).await
         };
         tokio::select! {
             response = client.push(push()) => assert_eq!(response.unwrap(), pushed()),
-            ended = forward => panic!("{ended:?}"),
+            result = forward => panic!("{result:?}"),
         }
         stale = connection;
     }

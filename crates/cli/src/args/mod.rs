@@ -344,8 +344,8 @@ mod tests {
     #[test]
     fn aliases_select_the_same_command() {
         let parsed = |input: &str| {
-            let words = ["deployinator"].into_iter().chain(input.split(' '));
-            format!("{:?}", Arguments::try_parse_from(words).unwrap().command)
+            let argv = ["deployinator"].into_iter().chain(input.split(' '));
+            format!("{:?}", Arguments::try_parse_from(argv).unwrap().command)
         };
         for (alias, name) in [
             ("quarantine release dir-1 --reason x", "quarantine lift dir-1 --reason x"),

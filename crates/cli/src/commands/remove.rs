@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_step_that_ctrl_c_ends_counts_as_interrupted() {
+    async fn step_failure_after_ctrl_c_exits_as_interrupted() {
         for (is_pressed, expected) in [(true, Exit::Interrupted), (false, Exit::Failed)] {
             let ctrl_c = Notify::new();
             let step = async {

@@ -120,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn health_states_are_ordered() {
+    fn health_line_describes_each_state() {
         let one = |instance: Instance| Health { instances: vec![instance], ..good() };
         let failed = |reason: &str| Some(Probe { passed: false, ago_ms: 12_000, reason: reason.to_owned() });
         let ended = Some("exited with code 3".to_owned());
         let second = Instance { pid: None, restarts: 4, ended: ended.clone() };
         let third = Instance { pid: None, restarts: 0, ended: None };
         let first = good().instances[0].clone();
-        for (health, words) in [
+        for (health, expected) in [
             (good(), "up, pid 77, healthy 0.4 s ago, in service"),
             (Health { probe: None, standing: None, ..good() }, "up, pid 77, not probed"),
             (
@@ -160,7 +160,7 @@ mod tests {
                 "2 of 2 up, healthy 0.4 s ago, in service, 3 instances after the next start",
             ),
         ] {
-            assert_eq!(render(health), words);
+            assert_eq!(render(health), expected);
         }
     }
 

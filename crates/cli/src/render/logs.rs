@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_says_what_is_missing() {
+    fn gap_text_describes_missing_output() {
         let place = |attempt, offset| LogPlace::at(&source(false).log_key(), attempt, offset);
         let gap = |from, to, lost_bytes| LogGap { from: Some(from), to: Some(to), lost_bytes };
         let known = gap(place(3, 10), place(3, 90), Some(80));

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_never_broken() {
+    fn wrap_does_not_split_commands() {
         let command = "`deployinator rollback web --to dir-0123456789abcdef`";
         assert_eq!(wrap(&format!("run {command} now"), Some(30), 2), format!("run\n    {command}\n  now"));
         assert_eq!(wrap(&format!("    {command}"), Some(30), 2), format!("    {command}"));
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(
             shown("  │ run `deployinator status`"),
             "  │ run `deployinator status`",
-            "a program's output"
+            "program output should be unchanged"
         );
         assert_eq!(
             shown("  │ a long line of output that says to run `deployinator status`"),

@@ -153,14 +153,14 @@ mod tests {
 
     use super::*;
 
-    fn same(policy: &model::Policy) {
+    fn assert_round_trips(policy: &model::Policy) {
         let text = file(&policy.clone().into());
         assert_eq!(&config::policy(&text, "shown").unwrap(), policy, "{text}");
     }
 
     #[test]
     fn rendered_policy_round_trips() {
-        same(&model::Policy::default());
+        assert_round_trips(&model::Policy::default());
         let changed = model::Policy {
             wave: NonZeroU32::new(3),
             soak: Duration::from_millis(61_500),
@@ -169,10 +169,10 @@ mod tests {
             beside: false,
             ..model::Policy::default()
         };
-        same(&changed);
+        assert_round_trips(&changed);
         for after in ["manual", "0s", "90days"] {
             let text = format!("downtime = true\nschema_of = 'web'\ncontract_after = '{after}'");
-            same(&config::policy(&text, "typed").unwrap());
+            assert_round_trips(&config::policy(&text, "typed").unwrap());
         }
     }
 

@@ -36,13 +36,13 @@ pub(crate) fn command(agents: &[String], arguments: &[&str]) -> Command {
 
 pub(crate) fn start(agents: &[&FakeAgent], arguments: &[&str]) -> Child {
     let agents: Vec<String> = agents.iter().map(|agent| agent.address().to_string()).collect();
-    command(&agents, arguments).spawn().expect("start the command line")
+    command(&agents, arguments).spawn().expect("failed to start the CLI")
 }
 
 pub(crate) async fn ended(child: Child) -> Output {
     let output = tokio::time::timeout(EXIT_TIMEOUT, child.wait_with_output()).await;
-    let output = output.expect("the command line to end").expect("its output");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
+    let output = output.expect("the CLI should exit").expect("failed to read the output");
+    let text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
     Output { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn end(outcome: Outcome) -> Ended {
     }
 }
 
-pub(crate) fn play_end(outcome: Outcome) -> StreamStep<Item> {
+pub(crate) fn send_end(outcome: Outcome) -> StreamStep<Item> {
     StreamStep::Send(Item::Ended(end(outcome)))
 }
 

@@ -21,21 +21,21 @@ pub(crate) async fn agent() -> FakeAgent {
 
 /// An agent that returns these statuses in order, and then repeats the last one.
 pub(crate) async fn agent_with_statuses(statuses: Vec<StatusResponse>) -> FakeAgent {
-    let last = statuses.last().cloned().expect("a status");
+    let last = statuses.last().cloned().expect("statuses should not be empty");
     let statuses = statuses.into();
     FakeAgent::start(Script { statuses, status: Some(Ok(last)), ..Script::default() }).await
 }
 
 /// The `Operation`s that the agent received. Excludes calls that have their own response type.
 pub(crate) fn operations(agent: &FakeAgent) -> Vec<Operation> {
-    let plain = |asked: &OperatorRequest| {
-        if let OperatorRequest::Operation(it) = asked { Some(it.clone()) } else { None }
+    let plain = |received: &OperatorRequest| {
+        if let OperatorRequest::Operation(it) = received { Some(it.clone()) } else { None }
     };
     agent.script().operated.iter().filter_map(plain).collect()
 }
 
-pub(crate) fn assert_contains(output: &Output, words: &[&str]) {
-    for word in words {
-        assert!(output.out.contains(word), "{word:?} is not in:\n{}{}", output.out, output.err);
+pub(crate) fn assert_contains(output: &Output, expected: &[&str]) {
+    for part in expected {
+        assert!(output.out.contains(part), "{part:?} is not in:\n{}{}", output.out, output.err);
     }
 }

@@ -15,7 +15,7 @@ fn host(lines: &str) -> crate::Service {
 }
 
 #[test]
-fn only_a_version_together_with_a_service_opts_in() {
+fn application_requires_version_and_service() {
     for (text, expected) in [
         ("version = 1\n[service.web]", true),
         ("[service.web]\nversion = 1", false),
@@ -28,7 +28,7 @@ fn only_a_version_together_with_a_service_opts_in() {
 }
 
 #[test]
-fn services_keep_the_order_of_the_file_and_survive_the_record() {
+fn record_keeps_service_order_and_detects_changes() {
     let text = "migrate = ['rake', 'db:migrate']\n[service.web]\nport = 8080\nsoak = '20s'\nlimits.open_files = 999\n\
                 probe = { kind = 'http', headers = { 'A.b' = 'c' } }\n[service.jobs]\ncommand = ['sh', '-c', \"a\\nb\"]";
     let application = read(text).unwrap();

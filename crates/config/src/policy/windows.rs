@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gates_of_one_point_must_share_some_hours() {
+    fn disjoint_windows_at_same_gate_point_warn() {
         let warnings = |at| {
             let text = format!(
                 "[[gate]]\nname = 'a'\nopen = ['Mon-Thu']\n[[gate]]\nname = 'b'\nopen = ['Fri']\nat = '{at}'"

@@ -161,7 +161,7 @@ fn reference_lists_exactly_the_parsed_keys() {
         let text = ALL_KEYS.replace("PROBE", probe).replace("BALANCER", balancer);
         let tls = if inventory.contains("ec2") { "tls = ['aws', '/t']\nca = '/c'" } else { "tls = '/t'" };
         let text = format!("{inventory}\n{}", text.replace("TLS", tls));
-        crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key here is read");
+        crate::parse("dir", &[("all.toml".into(), text.clone())]).expect("every key should be accepted");
         keys_of(&toml::from_str(&text).unwrap(), "", &mut read);
     }
     // `beside` conflicts with other keys here, so `tests/beside.rs` covers it.
@@ -209,7 +209,7 @@ fn configuration_page_is_current() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     let page = reference();
     if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(&file, &page).expect("docs/configuration.md is written");
+        std::fs::write(&file, &page).expect("failed to write docs/configuration.md");
     }
     let found = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(

@@ -35,7 +35,7 @@ fn instance(address: &str) -> Instance {
     }
 }
 
-fn with(instance: &Instance, more: &str) -> Result<Settings, Vec<Problem>> {
+fn parse_extra(instance: &Instance, more: &str) -> Result<Settings, Vec<Problem>> {
     let sources = [("10.toml".to_owned(), EC2.to_owned()), ("20.toml".to_owned(), more.to_owned())];
     parse_with("/etc/d", &sources, Some(instance))
 }
@@ -53,7 +53,7 @@ fn messages(problems: Result<Settings, Vec<Problem>>) -> Vec<String> {
 
 #[test]
 fn host_identity_comes_from_instance_metadata() {
-    let settings = with(&instance("10.0.0.7"), "").unwrap();
+    let settings = parse_extra(&instance("10.0.0.7"), "").unwrap();
     assert_eq!(settings.agent.host.as_str(), "i-0abc");
     assert_eq!(settings.agent.advertise, address("10.0.0.7:7400"));
     assert_eq!(settings.agent.zone.as_deref(), Some("eu-west-1a"));
@@ -80,7 +80,7 @@ fn files_override_instance_metadata() {
     assert_eq!(settings.agent.host.as_str(), "h9");
     assert_eq!(settings.agent.advertise, address("10.9.9.9:9"));
     assert_eq!(settings.agent.zone.as_deref(), Some("z"));
-    let settings = with(&instance("10.0.0.7"), "inventory.port = 7500").unwrap();
+    let settings = parse_extra(&instance("10.0.0.7"), "inventory.port = 7500").unwrap();
     assert_eq!(settings.agent.advertise, address("10.0.0.7:7500"), "the inventory's port is advertised");
 }
 
@@ -106,8 +106,8 @@ fn partial_config_lists_keys_needing_metadata() {
 #[test]
 fn plaintext_off_loopback_requires_insecure() {
     let more = "transport.insecure = false\nagent.listen = \"127.0.0.7:7400\"\n";
-    with(&instance("127.0.0.7"), more).expect("loopback needs no TLS");
-    let found = messages(with(&instance("10.0.0.7"), more));
+    parse_extra(&instance("127.0.0.7"), more).expect("loopback needs no TLS");
+    let found = messages(parse_extra(&instance("10.0.0.7"), more));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("10.toml: agent.advertise: must be a loopback address"), "{found:?}");
 }
@@ -116,7 +116,7 @@ fn plaintext_off_loopback_requires_insecure() {
 fn keys_of_the_other_kind_are_refused() {
     let more = "inventory.hosts = []\nservice.web.balancer.url = \"http://127.0.0.1:1\"\n";
     assert_eq!(
-        messages(with(&instance("10.0.0.7"), more)),
+        messages(parse_extra(&instance("10.0.0.7"), more)),
         [
             "20.toml: inventory.hosts: applies only to kind = \"static\"",
             "20.toml: service.web.balancer.url: applies only to kind = \"local\""
@@ -145,7 +145,7 @@ fn tags_and_target_groups_are_checked() {
     "#;
     let groups = "20.toml: service.web.balancer.target_groups";
     assert_eq!(
-        messages(with(&instance("10.0.0.7"), more)),
+        messages(parse_extra(&instance("10.0.0.7"), more)),
         [
             "20.toml: inventory.tags.a: must be a quoted string, not a whole number; use a list for several values".into(),
             "20.toml: inventory.tags.b: \"x*\" contains an EC2 wildcard; list the exact values".into(),

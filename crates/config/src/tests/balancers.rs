@@ -31,7 +31,7 @@ fn responder_defaults_to_service_address() {
 }
 
 #[test]
-fn mistakes_in_a_balancer_are_named() {
+fn invalid_balancer_keys_are_reported() {
     check(
         &format!(
             "[service.a]\nport = 8998\ninstances = 2\nbalancer = {{ {CHECK} }}
@@ -54,7 +54,7 @@ fn mistakes_in_a_balancer_are_named() {
 
 #[test]
 fn a_tilde_is_the_home_directory_in_every_path() {
-    let home = std::env::home_dir().expect("the tests' user has a home directory");
+    let home = std::env::home_dir().expect("missing home directory");
     let text = "agent = { host = 'h1', listen = '127.0.0.1:7400', state_dir = '~/state' }
         cluster.name = 'c'\nstore.kind = 'directory'\ntransport.tls = '~/tls'
         inventory = { kind = 'program', command = ['~/hosts', '~/list', '~x'] }

@@ -22,7 +22,7 @@ fn beside_requires_balancer_and_free_ports() {
         ("beside = 9001\ninstances = 2", BALANCER, "9001 is already used by service.api.port"),
         ("beside = 65535\ninstances = 2", BALANCER, "the maximum is 65535"),
     ] {
-        let input = read(&format!("{lines}\n{balancer}")).unwrap_err();
-        assert!(input.contains(problem), "{lines}: {input}");
+        let error = read(&format!("{lines}\n{balancer}")).unwrap_err();
+        assert!(error.contains(problem), "{lines}: {error}");
     }
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use super::*;
 
-fn with(more: &str) -> Result<Settings, Vec<Problem>> {
+fn parse_extra(more: &str) -> Result<Settings, Vec<Problem>> {
     read(&[("10.toml", EXAMPLE), ("20.toml", more)])
 }
 
 #[test]
 fn channel_poll_defaults_to_ten_seconds() {
-    let settings = with(r#"service.web.channel.url = "s3://releases/web?region=eu-west-1""#).unwrap();
+    let settings = parse_extra(r#"service.web.channel.url = "s3://releases/web?region=eu-west-1""#).unwrap();
     let channel = settings.services[&"web".parse().unwrap()].channel.clone().unwrap();
     assert_eq!(channel.url.to_string(), "s3://releases/web?region=eu-west-1");
     assert_eq!(channel.poll, Duration::from_secs(10));
-    let settings = with(r#"service.web.channel = { url = "file:/srv/web", poll = "500ms" }"#).unwrap();
+    let settings = parse_extra(r#"service.web.channel = { url = "file:/srv/web", poll = "500ms" }"#).unwrap();
     let channel = settings.services[&"web".parse().unwrap()].channel.clone().unwrap();
     assert_eq!(
         (channel.url.to_string().as_str(), channel.poll),
@@ -56,11 +56,11 @@ fn invalid_channel_is_rejected() {
             "service.web.channel.url: must be a loopback address",
         ),
     ] {
-        let problems: Vec<String> = with(&more).unwrap_err().iter().map(ToString::to_string).collect();
+        let problems: Vec<String> = parse_extra(&more).unwrap_err().iter().map(ToString::to_string).collect();
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert!(problems[0].contains(expected), "{expected}\nnot in {problems:?}");
     }
     let trusted = "transport.insecure = true\nservice.web.channel.url = \"http://10.0.0.9/web\"";
-    assert!(with(trusted).is_ok());
-    assert!(with(r#"service.web.channel.url = "http://localhost:80/web""#).is_ok());
+    assert!(parse_extra(trusted).is_ok());
+    assert!(parse_extra(r#"service.web.channel.url = "http://localhost:80/web""#).is_ok());
 }

@@ -3,7 +3,7 @@ use model::policy::{AlarmAction, AlarmSource, DEFAULT_LASTING, Gate, GatePoint, 
 use super::*;
 
 #[track_caller]
-fn refused(text: &str, expected: &str) {
+fn assert_rejected(text: &str, expected: &str) {
     let found = policy(text, "p.toml").expect_err(text);
     assert!(matches!(&found[..], [it] if it.to_string().contains(expected)), "{text}: {found:?}");
 }
@@ -50,7 +50,7 @@ fn a_percentage_is_a_whole_number_up_to_100() {
     };
     assert_eq!(found, expected);
     for value in ["0%", "101%", "12.5%", "-1%", "25", "%"] {
-        refused(&format!("wave = '{value}'"), "from \"1%\" to \"100%\"");
+        assert_rejected(&format!("wave = '{value}'"), "from \"1%\" to \"100%\"");
     }
 }
 
@@ -65,9 +65,9 @@ fn an_invalid_gate_is_refused() {
         ("", "approvals"),
         ("approvals = 1\n[[alarm]]\nname = 'a'\nprogram = 'p'", "name"),
     ] {
-        refused(&format!("[[gate]]\nname = 'a'\n{keys}"), expected);
+        assert_rejected(&format!("[[gate]]\nname = 'a'\n{keys}"), expected);
     }
-    refused("[gate]\nname = 'a'", "begin each with [[gate]]");
+    assert_rejected("[gate]\nname = 'a'", "begin each with [[gate]]");
 }
 
 #[test]
@@ -85,12 +85,12 @@ fn an_invalid_alarm_is_refused() {
         ("cloudwatch = 'arn:aws:cloudwatch:other.example/:1:alarm:a'", "must be an alarm's ARN"),
         ("program = '/bin/check'", "not a command"),
     ] {
-        refused(&format!("[[alarm]]\nname = 'a'\n{keys}"), expected);
+        assert_rejected(&format!("[[alarm]]\nname = 'a'\n{keys}"), expected);
     }
 }
 
 #[test]
-fn only_urls_below_a_listed_prefix_are_allowed() {
+fn only_urls_under_a_listed_prefix_are_allowed() {
     let more = "alarms.allow = ['http://p.example', 'https://s.example/web/']";
     let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap().alarms;
     for (url, is_allowed) in [
@@ -144,7 +144,7 @@ fn short_lasting_on_metrics_alarm_warns() {
 }
 
 #[test]
-fn all_problems_of_the_hosts_table_are_reported() {
+fn invalid_alarms_table_reports_all_problems() {
     check(
         "[alarms]\nallow = ['http://']\npoll = '0s'\nprogram.a.timeout = '1s'",
         "20.toml: alarms.allow: entry 1 must be an http:// or https:// URL without a user, spaces or `#`

@@ -26,20 +26,20 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
         ("service.job.balancer.url", "a host name cannot be verified"),
         ("service.api.balancer.url", "plaintext traffic could be read"),
     ];
-    let of_balancers = |problems: &[Problem]| {
+    let assert_balancers_reported = |problems: &[Problem]| {
         for (key, text) in balancers {
             let is_reported = problems.iter().any(|found| found.key == key && found.text.contains(text));
             assert!(is_reported, "{key}: {text}\nin {problems:#?}");
         }
     };
     assert_eq!(problems.len(), keys.len() + balancers.len(), "{problems:#?}");
-    of_balancers(&problems);
+    assert_balancers_reported(&problems);
 
     // TLS covers only the agents' connections, not those to balancers.
     let tls = format!("transport.tls = \"/tls\"\n{more}");
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", &tls)]).unwrap_err();
     assert_eq!(problems.len(), balancers.len(), "{problems:#?}");
-    of_balancers(&problems);
+    assert_balancers_reported(&problems);
 
     let insecure = format!("transport.insecure = true\n{more}");
     let settings = read(&[("10.toml", EXAMPLE), ("20.toml", &insecure)]).expect("insecure allows plaintext");
@@ -142,7 +142,7 @@ fn timers_are_checked_against_each_other() {
 }
 
 #[test]
-fn a_port_belongs_to_one_service() {
+fn duplicate_ports_are_rejected() {
     check(
         "[service.job]\nport = 8080\n[service.other]\nport = 7400\n[service.else]\nport = 7400\naddress = \"127.0.0.7\"",
         "20.toml: service.other.port: 7400 is already used by service.else.port

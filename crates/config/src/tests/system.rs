@@ -1,15 +1,15 @@
 use crate::{EXAMPLE, Settings, Store, parse};
 
-fn with(text: &str) -> Result<Settings, String> {
+fn parse_extra(text: &str) -> Result<Settings, String> {
     let files = [EXAMPLE, text].map(|text| ("file".to_owned(), text.to_owned()));
     parse("test", &files).map_err(|problems| problems[0].to_string())
 }
 
 #[test]
-fn a_nixos_system_uses_nix_whatever_the_services_use() {
+fn nixos_system_always_uses_nix_store() {
     let ssh = r#"[{ user = "root", key = 'no-pty ssh-ed25519 AAAAC3 ann@laptop' }]"#;
     let settings =
-        with(&format!("store.kind = 'directory'\nsystem = {{ kind = 'nixos', ssh = {ssh} }}")).unwrap();
+        parse_extra(&format!("store.kind = 'directory'\nsystem = {{ kind = 'nixos', ssh = {ssh} }}")).unwrap();
     let system = settings.system.unwrap();
     assert!(matches!(system.store, Store::Nix(_)));
     assert_eq!((&*system.name, &*system.ssh[0].key), (settings.agent.host.as_str(), "ssh-ed25519 AAAAC3"));
@@ -18,7 +18,7 @@ fn a_nixos_system_uses_nix_whatever_the_services_use() {
 #[test]
 fn unsafe_or_mistaken_tables_are_refused() {
     let channel = "[system]\nkind = 'script'\nchannel.url = 's3://releases/system'\n";
-    assert!(with(&format!("{channel}unsigned_channel = true")).is_ok());
+    assert!(parse_extra(&format!("{channel}unsigned_channel = true")).is_ok());
     for (text, expected) in [
         (channel, "set system.signatures"),
         ("system.name = 'web'", "system.kind"),
@@ -28,7 +28,7 @@ fn unsafe_or_mistaken_tables_are_refused() {
         ),
         ("[service.'@system']", "use the table [system]"),
     ] {
-        let problem = with(text).unwrap_err();
+        let problem = parse_extra(text).unwrap_err();
         assert!(problem.contains(expected), "{problem}");
     }
 }

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_of_a_service_count_and_its_neighbours_do_not() {
+    fn memory_check_counts_only_service_process_tree() {
         let proc = tempfile::tempdir().unwrap();
         for (pid, parent) in [(20, 1), (30, 20), (10, 30), (40, 1)] {
             let dir = proc.path().join(pid.to_string());
@@ -81,7 +81,7 @@ mod tests {
         for (file, key) in
             [("meminfo", "MemAvailable:"), ("meminfo", "AnonPages:"), ("self/smaps_rollup", "Pss_Anon:")]
         {
-            assert!(Some(0) < number(&Path::new("/proc").join(file), key), "{key}");
+            assert!(number(&Path::new("/proc").join(file), key) > Some(0), "{key}");
         }
     }
 }

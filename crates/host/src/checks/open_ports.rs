@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn mismatch_names_both_sides() {
+    fn mismatch_reports_actual_and_expected_address() {
         let port = mismatch(&["0.0.0.0:5000", "[::]:5000"]).unwrap();
         assert_eq!(port, "the image listens on port 5000, but PORT is 8080");
         let address = mismatch(&["127.0.0.1:8080"]).unwrap();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn expected_listener_is_no_mismatch() {
+    fn expected_listener_is_accepted() {
         assert_eq!(mismatch(&[]), None);
         assert_eq!(mismatch(&["127.0.0.1:9000", "[::]:8080"]), None);
         assert_eq!(mismatch(&["10.0.0.1:8080"]), None);

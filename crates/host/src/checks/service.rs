@@ -205,17 +205,17 @@ mod tests {
             return eprintln!("skipped: it needs root");
         }
         let dir = tempfile::tempdir().unwrap();
-        let of = |user: &str| {
+        let warnings_for = |user: &str| {
             let settings =
                 settings(dir.path(), &format!("limits = {{ processes = 9 }}\nuser = \"{user}\"\n"));
             let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
             limit_warnings(name, &service.programs, Err(&CgroupError::Missing))
         };
-        let message = of("root");
+        let message = warnings_for("root");
         assert!(
             message.len() == 1 && message[0].contains("does not limit the processes of root"),
             "{message:?}"
         );
-        assert_eq!(of("nobody"), [""; 0], "its own user's processes are counted");
+        assert_eq!(warnings_for("nobody"), [""; 0], "its own user's processes are counted");
     }
 }

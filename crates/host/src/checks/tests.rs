@@ -29,11 +29,11 @@ impl Release {
         fs::set_permissions(file, fs::Permissions::from_mode(0o755)).unwrap();
     }
 
-    fn found(&self) -> Findings {
-        self.found_with(&Programs::default())
+    fn findings(&self) -> Findings {
+        self.findings_with(&Programs::default())
     }
 
-    fn found_with(&self, programs: &Programs) -> Findings {
+    fn findings_with(&self, programs: &Programs) -> Findings {
         self.check(programs, false)
     }
 
@@ -59,7 +59,7 @@ impl Release {
     }
 
     /// Starts the program as a keeper would. Returns whether it exited with 0.
-    fn starts(&self) -> io::Result<bool> {
+    fn run(&self) -> io::Result<bool> {
         let mut command = Command::new(self.0.path().join("bin/serve"));
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir(self.0.path());
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -67,25 +67,25 @@ impl Release {
             match command.status() {
                 // Another test forked while the file was open for writing, and its child has not called exec yet.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::yield_now(),
-                ended => return Ok(ended?.success()),
+                status => return Ok(status?.success()),
             }
         }
     }
 }
 
-/// Asserts that the start fails, and that the check predicts it with these words.
-fn assert_obstacle(release: &Release, words: &[&str]) {
-    let started = release.starts();
-    assert!(!matches!(started, Ok(true)), "it starts: {started:?}");
-    let found = release.found().obstacles;
+/// Asserts that the start fails, and that the check reports an obstacle containing `expected`.
+fn assert_obstacle(release: &Release, expected: &[&str]) {
+    let started = release.run();
+    assert!(!matches!(started, Ok(true)), "the start should fail: {started:?}");
+    let found = release.findings().obstacles;
     let message =
         found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
-    assert!(words.iter().all(|word| message.contains(word)), "{message}");
+    assert!(expected.iter().all(|part| message.contains(part)), "{message}");
 }
 
 #[test]
 fn a_program_that_starts_has_no_obstacle() {
-    let own = fs::read(std::env::current_exe().unwrap()).unwrap();
+    let test_binary = fs::read(std::env::current_exe().unwrap()).unwrap();
     for serve in [
         &b"#!/bin/sh\nexit 0\n"[..],
         b"#! /bin/sh -e\nexit 0\n",
@@ -93,14 +93,14 @@ fn a_program_that_starts_has_no_obstacle() {
         b"#!/usr/bin/env -S sh -e\nexit 0\n",
     ] {
         let release = Release::new(serve);
-        assert!(release.starts().unwrap(), "{serve:?}");
-        assert_eq!(release.found(), Findings::default(), "{serve:?}");
+        assert!(release.run().unwrap(), "{serve:?}");
+        assert_eq!(release.findings(), Findings::default(), "{serve:?}");
     }
-    assert_eq!(Release::new(&own).found(), Findings::default());
+    assert_eq!(Release::new(&test_binary).findings(), Findings::default());
 }
 
 #[test]
-fn a_missing_interpreter_is_named() {
+fn missing_interpreter_is_reported() {
     assert_obstacle(
         &Release::new(b"#!/opt/none/python3\n"),
         &["/opt/none/python3", "the first line of bin/serve"],
@@ -131,7 +131,7 @@ fn repairable_damage_warns_and_empty_program_blocks() {
     assert_obstacle(&release, &["bin/serve is empty"]);
     let file = release.0.path().join("bin/serve");
     let warnings = || {
-        let found = release.found();
+        let found = release.findings();
         assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
         found.warnings[0].clone()
     };
@@ -144,16 +144,16 @@ fn repairable_damage_warns_and_empty_program_blocks() {
 #[test]
 fn foreign_binary_is_an_obstacle() {
     // This test's own binary, patched to name another machine type or loader.
-    let own = fs::read(std::env::current_exe().unwrap()).unwrap();
-    let mut foreign = own.clone();
+    let test_binary = fs::read(std::env::current_exe().unwrap()).unwrap();
+    let mut foreign = test_binary.clone();
     foreign[18..20].copy_from_slice(&243_u16.to_le_bytes());
     let release = Release::new(&foreign);
-    let message = release.found().all().next().unwrap();
+    let message = release.findings().all().next().unwrap();
     assert!(message.contains("another CPU architecture"), "{message}");
-    assert!(!matches!(release.starts(), Ok(true)));
+    assert!(!matches!(release.run(), Ok(true)));
     let loader = b"/lib64/ld-linux-x86-64.so.2\0";
-    if let Some(at) = own.windows(loader.len()).position(|window| window == loader) {
-        let mut altered = own;
+    if let Some(at) = test_binary.windows(loader.len()).position(|window| window == loader) {
+        let mut altered = test_binary;
         altered[at..at + 6].copy_from_slice(b"/lib65");
         assert_obstacle(&Release::new(&altered), &["/lib65/ld-linux-x86-64.so.2", "another system"]);
     }
@@ -162,7 +162,7 @@ fn foreign_binary_is_an_obstacle() {
 #[test]
 fn an_unknown_format_is_a_warning() {
     for serve in [&b"exit 0\n"[..], b"\xef\xbb\xbf#!/bin/sh\nexit 0\n"] {
-        let found = Release::new(serve).found();
+        let found = Release::new(serve).findings();
         assert_eq!((found.obstacles.len(), found.warnings.len()), (0, 1), "{found:?}");
     }
 }
@@ -202,8 +202,8 @@ fn configured_files_and_accounts_must_exist() {
             "there is no group no-such-group",
         ),
     ];
-    for (found, words) in cases {
-        assert!(found.len() == 1 && found[0].contains(words), "{words}: {found:?}");
+    for (found, expected) in cases {
+        assert!(found.len() == 1 && found[0].contains(expected), "{expected}: {found:?}");
     }
 }
 
@@ -229,7 +229,7 @@ fn a_conflicting_listener_is_found_with_its_pid() {
     let address = listener.local_addr().unwrap();
     let found: Vec<Listener> = listeners_at(&[address]).into_iter().map(with_owner).collect();
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(TcpListener::bind(address).is_err(), "and nothing else can listen there");
+    assert!(TcpListener::bind(address).is_err(), "the port should be in use");
     assert!(taken(&found[0]).contains(&format!("(pid {})", std::process::id())), "{}", taken(&found[0]));
     let elsewhere = SocketAddr::new([127, 0, 0, 2].into(), address.port());
     assert_eq!(listeners_at(&[elsewhere]), [], "another address is not affected");

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn leaving_again_does_not_restart_the_verification() {
+    async fn repeated_begin_does_not_restart_verification() {
         let (store, [a, b]) = store().await;
         let preverification = PreVerification::default();
         let verified = || store.calls().iter().filter(|call| matches!(call, Call::Verify(_))).count();

@@ -124,13 +124,13 @@ mod tests {
     fn the_started_count_survives_a_configuration_change() {
         let dir = tempfile::tempdir().unwrap();
         let first = Count::open(dir.path(), 3).unwrap();
-        assert_eq!((first.present(), first.reach()), (1, 3), "nothing was started with three yet");
+        assert_eq!((first.present(), first.reach()), (1, 3), "the new count should not apply yet");
         first.renew().unwrap();
         let second = Count::open(dir.path(), 2).unwrap();
         assert_eq!((second.present(), second.wanted(), second.reach()), (3, 2, 3));
         second.renew().unwrap();
-        assert_eq!((second.present(), second.reach()), (2, 3), "those stopped now are still known");
-        assert_eq!(second.left_behind(), 2..3, "the third may be registered still");
+        assert_eq!((second.present(), second.reach()), (2, 3), "removed instances should be remembered");
+        assert_eq!(second.left_behind(), 2..3, "the third may still be registered");
         let third = Count::open(dir.path(), 2).unwrap();
         assert_eq!(
             (third.reach(), third.left_behind()),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_stays_readable() {
+    fn v1_format_is_readable_unless_truncated() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","instances":4}"#).unwrap();
         assert_eq!(Count::open(dir.path(), 1).unwrap().present(), 4);

@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    fn answer(change: u64) -> Observation {
+    fn observation(change: u64) -> Observation {
         Observation {
             change,
             process: Process::Stopped,
@@ -76,17 +76,17 @@ mod tests {
         let newest = LatestObservations::new(2);
         let first = newest.begin_request();
         let second = newest.begin_request();
-        assert_eq!(newest.record_response(0, second, answer(11)).change, 11);
-        assert_eq!(newest.record_response(1, first, answer(3)).change, 3, "of another keeper");
-        assert_eq!(newest.record_response(0, first, answer(10)).change, 11, "the newer response overtook it");
+        assert_eq!(newest.record_response(0, second, observation(11)).change, 11);
+        assert_eq!(newest.record_response(1, first, observation(3)).change, 3, "keepers should be independent");
+        assert_eq!(newest.record_response(0, first, observation(10)).change, 11, "the newer response overtook it");
     }
 
     #[test]
     fn a_restarted_change_counter_is_accepted() {
         let newest = LatestObservations::new(1);
         let first = newest.begin_request();
-        newest.record_response(0, first, answer(11));
+        newest.record_response(0, first, observation(11));
         let second = newest.begin_request();
-        assert_eq!(newest.record_response(0, second, answer(1)).change, 1);
+        assert_eq!(newest.record_response(0, second, observation(1)).change, 1);
     }
 }

@@ -3,7 +3,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use super::*;
 
 #[test]
-fn values_are_masked_whole_by_line_at_a_cut_and_after_a_rotation() {
+fn whole_partial_and_rotated_values_are_masked() {
     let dir = tempfile::tempdir().unwrap();
     let files = [EnvironmentFile { path: dir.path().join("env"), optional: false }];
     let all = ServiceMasks::default();

@@ -133,22 +133,22 @@ mod tests {
 
     fn cache(dir: &Path, wanted: &[(&str, &str)]) -> SecretsFile {
         let secret =
-            |(name, address): &(&str, &str)| ((*name).to_owned(), address.parse().expect("an address"));
+            |(name, address): &(&str, &str)| ((*name).to_owned(), address.parse().expect("the address should be valid"));
         let root = dir.join("a");
         SecretsFile { wanted: wanted.iter().map(secret).collect(), file: root.join("b/web.env"), root }
     }
 
     fn store(cache: &SecretsFile, address: &str, text: &str) -> Result<(), Fault> {
-        cache.store(&address.parse().expect("an address"), text)
+        cache.store(&address.parse().expect("the address should be valid"), text)
     }
 
     fn missing(cache: &SecretsFile) -> Vec<String> {
-        cache.missing().expect("a folder").iter().map(ToString::to_string).collect()
+        cache.missing().expect("the cache should be readable").iter().map(ToString::to_string).collect()
     }
 
     fn read(cache: &SecretsFile) -> BTreeMap<String, String> {
         let file = EnvironmentFile { path: cache.file.clone(), optional: false };
-        supervisor::environment::read(&[file]).expect("the keeper can read it")
+        supervisor::environment::read(&[file]).expect("the keeper should parse the file")
     }
 
     #[test]
@@ -174,11 +174,11 @@ mod tests {
         store(&first, "secretsmanager:web", "{}").expect_err("the key is gone");
         assert_eq!((read(&first)["PASSWORD"].as_str(), read(&first)["TOKEN"].as_str()), ("2", "7"));
         let moved = cache(dir.path(), &[("PASSWORD", "ssm:/other")]);
-        assert_eq!(missing(&moved), ["ssm:/other"], "that one was never read");
+        assert_eq!(missing(&moved), ["ssm:/other"], "the new address should not be cached");
     }
 
     #[test]
-    fn a_folder_that_others_may_change_is_not_used() {
+    fn directory_accessible_to_others_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let cache = cache(dir.path(), &[("PASSWORD", "ssm:/web")]);
         DirBuilder::new().mode(0o755).create(&cache.root).unwrap();

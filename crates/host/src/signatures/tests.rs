@@ -15,7 +15,7 @@ use super::*;
 /// A literal, because existing signatures must stay valid.
 const TEXT: &str = "cluster prod\nservice web\nrelease a\ncontent a\n";
 
-struct Site {
+struct Fixture {
     dir: tempfile::TempDir,
     settings: Settings,
 }
@@ -31,7 +31,7 @@ fn release() -> Release {
     }
 }
 
-impl Site {
+impl Fixture {
     /// A host that requires two people. `None` if `ssh-keygen` is not installed.
     fn new() -> Option<Self> {
         if Command::new(keygen::PROGRAM).arg("-?").output().is_err() {
@@ -45,27 +45,27 @@ impl Site {
             "agent.state_dir = {state:?}\ncluster.name = \"prod\"\nservice.web.signatures = {{ people = 2, signers = {signers:?} }}"
         );
         let sources = [("1.toml".to_owned(), config::EXAMPLE.to_owned()), ("2.toml".to_owned(), text)];
-        let site = Self { dir, settings: config::parse("test", &sources).unwrap() };
+        let fixture = Self { dir, settings: config::parse("test", &sources).unwrap() };
         for key in ["ann", "laptop", "bob", "old", "eve"] {
-            site.keygen(&["-t", "ed25519", "-N", "", "-f", key]);
+            fixture.keygen(&["-t", "ed25519", "-N", "", "-f", key]);
         }
-        site.allow(&[
+        fixture.allow(&[
             ("ann,anna", "ann"),
             ("anna", "laptop"),
             ("bob", "bob"),
             ("old valid-before=\"20200101\"", "old"),
         ]);
-        Some(site)
+        Some(fixture)
     }
 
     fn keygen(&self, arguments: &[&str]) {
-        let ran = Command::new(keygen::PROGRAM)
+        let output = Command::new(keygen::PROGRAM)
             .args(arguments)
             .env_remove("SSH_AUTH_SOCK")
             .current_dir(&self.dir)
             .output()
             .unwrap();
-        assert!(ran.status.success(), "{ran:?}");
+        assert!(output.status.success(), "{output:?}");
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -128,23 +128,23 @@ impl Site {
 #[tokio::test]
 #[ignore = "needs ssh-keygen"]
 async fn only_distinct_signers_of_same_statement_count() {
-    let Some(site) = Site::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let ledger = Ledger::default();
-    let ann = site.sign("ann", NAMESPACE, TEXT);
-    let mut all = ["ann", "laptop", "old", "eve"].map(|key| site.sign(key, NAMESPACE, TEXT)).to_vec();
+    let ann = fixture.sign("ann", NAMESPACE, TEXT);
+    let mut all = ["ann", "laptop", "old", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
     all.extend(
-        TEXT.lines().map(|line| site.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),
+        TEXT.lines().map(|line| fixture.sign("bob", NAMESPACE, &TEXT.replace(line, &format!("{line}2")))),
     );
-    all.extend([site.sign("bob", "git", TEXT), Signature { armored: ann.armored[..90].into(), ..ann }]);
-    let refused = site.may_run(&ledger, all.clone()).await.unwrap_err();
+    all.extend([fixture.sign("bob", "git", TEXT), Signature { armored: ann.armored[..90].into(), ..ann }]);
+    let refused = fixture.may_run(&ledger, all.clone()).await.unwrap_err();
     assert!(refused.starts_with("too few signatures: 1 of 2 people signed (ann/anna); "), "{refused}");
-    all.push(site.sign("bob", NAMESPACE, TEXT));
-    assert_eq!(site.may_run(&ledger, all.clone()).await, Ok(()));
-    site.allow(&[]);
-    assert_eq!(site.may_run(&ledger, Vec::new()).await, Ok(()), "the result is stored");
+    all.push(fixture.sign("bob", NAMESPACE, TEXT));
+    assert_eq!(fixture.may_run(&ledger, all.clone()).await, Ok(()));
+    fixture.allow(&[]);
+    assert_eq!(fixture.may_run(&ledger, Vec::new()).await, Ok(()), "the result is stored");
 
-    site.allow(&[("ann", "ann"), ("bob", "bob")]);
-    let store = site.start(&ledger, all).await;
+    fixture.allow(&[("ann", "ann"), ("bob", "bob")]);
+    let store = fixture.start(&ledger, all).await;
     let other = store.guard.as_ref().unwrap().admit(&release().id, "other".into()).await.unwrap_err();
     assert!(Chain(&other).to_string().contains("it is for other content"), "{other:?}");
     assert!(store.staged().await.unwrap().is_empty());
@@ -152,10 +152,10 @@ async fn only_distinct_signers_of_same_statement_count() {
 
 #[tokio::test]
 #[ignore = "needs ssh-keygen"]
-async fn a_key_or_an_authority_may_be_listed_for_git_first() {
-    let Some(site) = Site::new() else { return };
-    site.keygen(&["-s", "old", "-I", "bob", "-n", "bob@example.com,bob", "bob.pub"]);
-    site.allow(&[
+async fn git_only_entry_does_not_shadow_later_entries() {
+    let Some(fixture) = Fixture::new() else { return };
+    fixture.keygen(&["-s", "old", "-I", "bob", "-n", "bob@example.com,bob", "bob.pub"]);
+    fixture.allow(&[
         ("ann@example.com namespaces=\"git\"", "ann"),
         ("eve@example.com namespaces=\"git\"", "eve"),
         ("*@example.com cert-authority,namespaces=\"git\"", "old"),
@@ -164,43 +164,43 @@ async fn a_key_or_an_authority_may_be_listed_for_git_first() {
         ("eve namespaces=\"file\"", "eve"),
         ("bob cert-authority", "old"),
     ]);
-    let mut all = ["ann", "laptop", "eve"].map(|key| site.sign(key, NAMESPACE, TEXT)).to_vec();
-    let refused = site.may_run(&Ledger::default(), all.clone()).await.unwrap_err();
+    let mut all = ["ann", "laptop", "eve"].map(|key| fixture.sign(key, NAMESPACE, TEXT)).to_vec();
+    let refused = fixture.may_run(&Ledger::default(), all.clone()).await.unwrap_err();
     assert!(refused.starts_with("too few signatures: 1 of 2 people signed (ann); "), "{refused}");
-    all.push(site.sign("bob-cert.pub", NAMESPACE, TEXT));
-    assert_eq!(site.may_run(&Ledger::default(), all).await, Ok(()));
+    all.push(fixture.sign("bob-cert.pub", NAMESPACE, TEXT));
+    assert_eq!(fixture.may_run(&Ledger::default(), all).await, Ok(()));
 }
 
 #[tokio::test]
 #[ignore = "needs ssh-keygen"]
-async fn the_ledger_counts_only_when_the_setting_is_switched_on() {
-    let Some(mut site) = Site::new() else { return };
-    let ran = Ledger { serving: Some(release()), ..Ledger::default() };
-    assert!(site.may_run(&Ledger::default(), Vec::new()).await.is_err());
-    assert!(site.may_run(&ran, Vec::new()).await.is_err());
-    let on = site.settings.clone();
-    site.settings.services.values_mut().for_each(|service| service.signatures = None);
-    assert_eq!(site.may_run(&ran, Vec::new()).await, Ok(()));
-    site.settings = on;
-    assert_eq!(site.may_run(&ran, Vec::new()).await, Ok(()));
-    let guard = site.start(&ran, Vec::new()).await.guard.unwrap();
-    assert!(guard.admit(&release().id, "other".into()).await.is_err(), "only with the content that it had");
+async fn running_release_is_exempt_only_when_first_enabled() {
+    let Some(mut fixture) = Fixture::new() else { return };
+    let ledger = Ledger { serving: Some(release()), ..Ledger::default() };
+    assert!(fixture.may_run(&Ledger::default(), Vec::new()).await.is_err());
+    assert!(fixture.may_run(&ledger, Vec::new()).await.is_err());
+    let enabled = fixture.settings.clone();
+    fixture.settings.services.values_mut().for_each(|service| service.signatures = None);
+    assert_eq!(fixture.may_run(&ledger, Vec::new()).await, Ok(()));
+    fixture.settings = enabled;
+    assert_eq!(fixture.may_run(&ledger, Vec::new()).await, Ok(()));
+    let guard = fixture.start(&ledger, Vec::new()).await.guard.unwrap();
+    assert!(guard.admit(&release().id, "other".into()).await.is_err(), "changed content should be rejected");
 }
 
 #[test]
 #[ignore = "needs ssh-keygen"]
 fn check_reports_an_unusable_signers_file() {
-    let Some(site) = Site::new() else { return };
-    let messages = || warnings(&site.settings, &"web".parse().unwrap()).join("\n");
+    let Some(fixture) = Fixture::new() else { return };
+    let messages = || warnings(&fixture.settings, &"web".parse().unwrap()).join("\n");
     assert_eq!(messages(), "");
-    site.allow(&[("ann", "ann"), ("ann", "laptop"), ("bob namespaces=\"git\"", "bob"), ("", "eve")]);
+    fixture.allow(&[("ann", "ann"), ("ann", "laptop"), ("bob namespaces=\"git\"", "bob"), ("", "eve")]);
     assert!(
         messages().contains("line 4: must be a name") && messages().contains("lets only 1 sign"),
         "{}",
         messages()
     );
-    fs::set_permissions(site.path("signers"), fs::Permissions::from_mode(0o666)).unwrap();
+    fs::set_permissions(fixture.path("signers"), fs::Permissions::from_mode(0o666)).unwrap();
     assert!(messages().contains("world-writable"), "{}", messages());
-    fs::remove_file(site.path("signers")).unwrap();
+    fs::remove_file(fixture.path("signers")).unwrap();
     assert!(messages().contains("No such file"), "{}", messages());
 }

@@ -69,7 +69,7 @@ fn after(dependencies: &[&str], limit: Duration) -> (Order, Vec<StatusSender>) {
 #[test]
 fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
     use Availability::{In, Out, Unknown};
-    for (seen, is, why) in [
+    for (seen, expected, why) in [
         (sighting(In, Some("a"), None), true, "it is in service"),
         (sighting(Out, Some("a"), Some(true)), true, "it is healthy, and on its way into service"),
         (sighting(Out, None, None), true, "the host should run nothing"),
@@ -79,7 +79,7 @@ fn dependency_is_satisfied_when_healthy_or_not_meant_to_run() {
         (sighting(Out, Some("a"), Some(false)), false, "it is unhealthy"),
         (Sighting { phase: PhaseKind::Parked, ..sighting(Out, Some("a"), None) }, true, "maintenance"),
     ] {
-        assert_eq!(is_satisfied(&seen), is, "{why}");
+        assert_eq!(is_satisfied(&seen), expected, "{why}");
     }
 }
 
@@ -99,10 +99,10 @@ async fn start_waits_for_and_lists_all_dependencies() {
         }
     });
     let both = received.wait_for(|text| text.starts_with("cache and db to be healthy, for at most 3"));
-    timeout(TIMEOUT, both).await.expect("both dependencies should be listed").expect("still waiting");
+    timeout(TIMEOUT, both).await.expect("both dependencies should be listed").expect("the wait ended early");
     senders[0].send_replace(Some(sighting(Availability::In, Some("a"), None)));
     let one = received.wait_for(|text| text.starts_with("db to be healthy, for "));
-    timeout(TIMEOUT, one).await.expect("one dependency should remain").expect("still waiting");
+    timeout(TIMEOUT, one).await.expect("one dependency should remain").expect("the wait ended early");
     assert!(!waiting.is_finished());
     senders[1].send_replace(Some(sighting(Availability::Out, Some("a"), Some(true))));
     timeout(TIMEOUT, waiting).await.expect("the wait should end").unwrap();
@@ -113,19 +113,19 @@ async fn dependency_wait_times_out() {
     let (order, _senders) = after(&["db"], Duration::from_millis(30));
     let ledger = serving();
     let supervisor = FakeSupervisor::new();
-    timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait times out");
+    timeout(TIMEOUT, order.wait(&ledger, &supervisor, |_| ())).await.expect("the wait should time out");
 }
 
 #[tokio::test]
 async fn a_running_or_undeployed_service_does_not_wait() {
-    let runs = FakeSupervisor::new();
-    runs.start(&launch(fence(1), "a".parse().unwrap(), "/a/bin/serve".as_ref())).await.unwrap();
+    let running = FakeSupervisor::new();
+    running.start(&launch(fence(1), "a".parse().unwrap(), "/a/bin/serve".as_ref())).await.unwrap();
     let silent = FakeSupervisor::new();
     silent.fail(1);
     for (ledger, supervisor, why) in [
-        (serving(), runs, "it runs"),
-        (Ledger::default(), FakeSupervisor::new(), "nothing is to run"),
-        (serving(), silent, "its keeper does not answer: the host machine deals with that"),
+        (serving(), running, "it runs"),
+        (Ledger::default(), FakeSupervisor::new(), "nothing is deployed"),
+        (serving(), silent, "its keeper is unresponsive"),
     ] {
         let (order, _senders) = after(&["db"], LONG);
         let waited = order.wait(&ledger, &supervisor, |_| ());

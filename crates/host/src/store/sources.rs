@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_and_dots_do_not_lead_out_of_a_source() {
+    fn symlinks_and_dot_dot_cannot_escape_allowed_sources() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().join(path).display().to_string();
         ["api/1", "api2", "web"].into_iter().for_each(|path| std::fs::create_dir_all(at(path)).unwrap());

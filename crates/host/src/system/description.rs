@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_successor_keeps_identity_level_and_admin() {
+    fn new_system_must_keep_identity_level_and_admin() {
         let old = described("");
         let assigned = Assignment { level: 3, ..Assignment::default() };
         assert_eq!(old.check_successor(&described("agent.log = \"debug\""), &assigned), Ok(()));

@@ -4,11 +4,11 @@ use model::definition::{self as record, ServiceDefinition};
 
 use super::*;
 
-struct Site {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
-impl Site {
+impl Fixture {
     fn new() -> Self {
         Self { dir: tempfile::tempdir().unwrap() }
     }
@@ -52,110 +52,110 @@ impl Site {
 
 #[test]
 fn writable_folders_reset_and_persistent_ones_survive() {
-    let site = Site::new();
+    let fixture = Fixture::new();
     let files = ["app.rb", "storage/logs/old.log", "storage/app/public/.keep"];
     let [one, two] =
-        ["one", "two"].map(|id| site.release(id, &files, "['storage', 'tmp/pids']", "['storage/app']"));
-    let first = site.mirror("web", &one).unwrap();
+        ["one", "two"].map(|id| fixture.release(id, &files, "['storage', 'tmp/pids']", "['storage/app']"));
+    let first = fixture.mirror("web", &one).unwrap();
     assert!(!first.join("storage/logs/old.log").exists());
     for file in ["storage/logs/new.log", "storage/app/public/photo", "tmp/pids/pid"] {
         fs::write(first.join(file), "").unwrap();
     }
-    assert!(site.mirror("web", &one).unwrap().join("storage/logs/new.log").exists(), "a restart keeps it");
+    assert!(fixture.mirror("web", &one).unwrap().join("storage/logs/new.log").exists(), "a restart keeps it");
     for service in ["web", "worker"] {
-        let second = site.mirror(service, &two).unwrap();
+        let second = fixture.mirror(service, &two).unwrap();
         assert_eq!(fs::read_to_string(second.join("app.rb")).unwrap(), "two");
         assert!(
             second.join("storage/app/public/photo").exists() && !second.join("storage/logs/new.log").exists()
         );
     }
-    remove_mirrors(site.dir.path(), &"web".parse().unwrap(), &[two.id.clone()].into()).unwrap();
-    assert!(!first.exists() && site.mirror("web", &two).unwrap().join("storage/app/public/photo").exists());
-    assert!(!site.root("one").join("tmp").exists() && site.root("one").join("storage/logs/old.log").exists());
+    remove_mirrors(fixture.dir.path(), &"web".parse().unwrap(), &[two.id.clone()].into()).unwrap();
+    assert!(!first.exists() && fixture.mirror("web", &two).unwrap().join("storage/app/public/photo").exists());
+    assert!(!fixture.root("one").join("tmp").exists() && fixture.root("one").join("storage/logs/old.log").exists());
 }
 
 #[test]
-fn a_repaired_file_replaces_its_link() {
-    let site = Site::new();
-    let release = site.release("one", &["app.rb"], "['tmp']", "[]");
-    site.mirror("web", &release).unwrap();
-    fs::remove_file(site.root("one").join("app.rb")).unwrap();
-    fs::write(site.root("one").join("app.rb"), "repaired").unwrap();
-    assert_eq!(fs::read_to_string(site.mirror("web", &release).unwrap().join("app.rb")).unwrap(), "repaired");
+fn mirror_picks_up_repaired_file() {
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb"], "['tmp']", "[]");
+    fixture.mirror("web", &release).unwrap();
+    fs::remove_file(fixture.root("one").join("app.rb")).unwrap();
+    fs::write(fixture.root("one").join("app.rb"), "repaired").unwrap();
+    assert_eq!(fs::read_to_string(fixture.mirror("web", &release).unwrap().join("app.rb")).unwrap(), "repaired");
 }
 
 #[test]
-fn no_folder_is_created_behind_a_link() {
-    let site = Site::new();
-    let release = site.release("one", &["app.rb"], "['public/cache']", "[]");
-    let outside = site.dir.path().join("outside");
+fn folders_are_not_created_through_symlinks() {
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb"], "['public/cache']", "[]");
+    let outside = fixture.dir.path().join("outside");
     fs::create_dir(&outside).unwrap();
-    symlink(&outside, site.root("one").join("public")).unwrap();
-    site.mirror("web", &release).unwrap_err();
+    symlink(&outside, fixture.root("one").join("public")).unwrap();
+    fixture.mirror("web", &release).unwrap_err();
     assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
 }
 
 #[test]
 fn a_persistent_folder_at_another_depth_is_refused() {
-    let site = Site::new();
-    site.mirror("web", &site.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
+    let fixture = Fixture::new();
+    fixture.mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
     for folders in ["['storage']", "['storage/app/public']"] {
-        let error = site.mirror("web", &site.release("two", &["app.rb"], "[]", folders)).unwrap_err();
+        let error = fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", folders)).unwrap_err();
         assert!(error.to_string().contains("would hide the data"), "{error}");
     }
 }
 
 #[test]
 fn folders_are_not_copied_through_a_link_out_of_the_release() {
-    let site = Site::new();
-    let release = site.release("one", &["app.rb", "../outside/private/file"], "['tmp']", "[]");
-    symlink(site.root("outside"), site.root("one").join("tmp")).unwrap();
-    assert!(!site.mirror("web", &release).unwrap().join("tmp/private").exists());
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb", "../outside/private/file"], "['tmp']", "[]");
+    symlink(fixture.root("outside"), fixture.root("one").join("tmp")).unwrap();
+    assert!(!fixture.mirror("web", &release).unwrap().join("tmp/private").exists());
 }
 
 #[test]
 fn a_changed_link_is_restored() {
-    let site = Site::new();
-    let release = site.release("one", &["app.rb"], "['tmp']", "[]");
-    symlink("app.rb", site.root("one").join("main.rb")).unwrap();
-    let link = site.mirror("web", &release).unwrap().join("main.rb");
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb"], "['tmp']", "[]");
+    symlink("app.rb", fixture.root("one").join("main.rb")).unwrap();
+    let link = fixture.mirror("web", &release).unwrap().join("main.rb");
     fs::remove_file(&link).unwrap();
     symlink("elsewhere", &link).unwrap();
-    site.mirror("web", &release).unwrap();
+    fixture.mirror("web", &release).unwrap();
     assert_eq!(fs::read_link(link).unwrap(), Path::new("app.rb"));
 }
 
 #[test]
 fn a_folder_that_became_writable_outlives_its_release() {
-    let site = Site::new();
+    let fixture = Fixture::new();
     let web = "web".parse().unwrap();
-    let first = site.mirror("web", &site.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
+    let first = fixture.mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
     fs::write(first.join("storage/app/old"), "").unwrap();
-    let second = site.mirror("web", &site.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
+    let second = fixture.mirror("web", &fixture.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
     let files = ["storage/new", "tmp/cache"].map(|file| {
         fs::write(second.join(file), "").unwrap();
         second.join(file).canonicalize().unwrap()
     });
-    remove_mirrors(site.dir.path(), &web, &BTreeSet::new()).unwrap();
+    remove_mirrors(fixture.dir.path(), &web, &BTreeSet::new()).unwrap();
     assert_eq!(files.map(|file| file.exists()), [true, false]);
-    assert_eq!(Data::of(site.dir.path(), &web).unused(&[]).len(), 1);
+    assert_eq!(Data::of(fixture.dir.path(), &web).unused(&[]).len(), 1);
 }
 
 #[test]
 fn data_of_an_image_is_adopted_but_never_merged() {
-    let site = Site::new();
-    let release = site.release("one", &["app.rb"], "[]", "['storage']");
-    let data = Data::of(site.dir.path(), &"web".parse().unwrap());
+    let fixture = Fixture::new();
+    let release = fixture.release("one", &["app.rb"], "[]", "['storage']");
+    let data = Data::of(fixture.dir.path(), &"web".parse().unwrap());
     let [app, rails] = ["/app/storage", "/rails/storage"].map(PathBuf::from);
     for name in [&app, &rails] {
         fs::create_dir_all(data.path_of(name)).unwrap();
         fs::write(data.path_of(name).join("photo"), "").unwrap();
     }
-    let error = site.mirror("web", &release).unwrap_err().to_string();
+    let error = fixture.mirror("web", &release).unwrap_err().to_string();
     assert!(error.contains("+app+storage or ") && error.contains("+rails+storage"), "{error}");
 
     fs::remove_file(data.path_of(&rails).join("photo")).unwrap();
-    assert!(site.mirror("web", &release).unwrap().join("storage/photo").exists());
+    assert!(fixture.mirror("web", &release).unwrap().join("storage/photo").exists());
     let storage = ["storage".into()];
     assert!(data.dropped(&[app], &storage).is_empty());
     assert_eq!(data.dropped(&storage, std::slice::from_ref(&rails))[0].successor, Some(data.path_of(&rails)));
@@ -163,27 +163,27 @@ fn data_of_an_image_is_adopted_but_never_merged() {
 
 #[test]
 fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
-    let site = Site::new();
+    let fixture = Fixture::new();
     let web = "web".parse().unwrap();
-    let first = site.mirror("web", &site.release("one", &["app.rb"], "['storage']", "[]")).unwrap();
-    site.mirror("web", &site.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
+    let first = fixture.mirror("web", &fixture.release("one", &["app.rb"], "['storage']", "[]")).unwrap();
+    fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
     fs::write(first.join("storage/photo"), "").unwrap();
-    remove_mirrors(site.dir.path(), &web, &BTreeSet::new()).unwrap();
-    let kept = Data::of(site.dir.path(), &web).kept().unwrap();
+    remove_mirrors(fixture.dir.path(), &web, &BTreeSet::new()).unwrap();
+    let kept = Data::of(fixture.dir.path(), &web).kept().unwrap();
     assert!(kept.join("one/mirror/storage/photo").exists());
     assert!(!kept.join("two").exists());
 }
 
 #[test]
 fn a_rollback_moves_a_writable_folder_out_of_its_mirror() {
-    let site = Site::new();
-    let one = site.release("one", &["app.rb"], "['storage']", "[]");
-    fs::write(site.mirror("web", &one).unwrap().join("storage/before"), "").unwrap();
-    site.mirror("web", &site.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
-    let storage = site.mirror("web", &one).unwrap().join("storage");
+    let fixture = Fixture::new();
+    let one = fixture.release("one", &["app.rb"], "['storage']", "[]");
+    fs::write(fixture.mirror("web", &one).unwrap().join("storage/before"), "").unwrap();
+    fixture.mirror("web", &fixture.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
+    let storage = fixture.mirror("web", &one).unwrap().join("storage");
     fs::write(storage.join("after"), "").unwrap();
     let stored = storage.canonicalize().unwrap();
     // This is what `hosts uninstall` does.
-    remove_tree(&site.dir.path().join(MIRRORS)).unwrap();
+    remove_tree(&fixture.dir.path().join(MIRRORS)).unwrap();
     assert!(stored.join("before").exists() && stored.join("after").exists());
 }

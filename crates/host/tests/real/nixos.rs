@@ -143,7 +143,7 @@ async fn uploaded_members_survive_collection_and_reach_their_hosts() {
 }
 
 #[tokio::test]
-async fn members_go_with_their_index_unless_they_are_pinned() {
+async fn members_are_collected_with_index_unless_pinned() {
     let nix = TestNix::new();
     let site = Site::new(&nix, WEB);
     let mut ids = Vec::new();

@@ -108,7 +108,7 @@ pub(crate) fn signature_rule(nix: &TestNix) -> String {
 }
 
 #[track_caller]
-pub(crate) fn assert_fails(result: Result<impl Debug, impl std::error::Error + 'static>, words: &str) {
+pub(crate) fn assert_fails(result: Result<impl Debug, impl std::error::Error + 'static>, expected: &str) {
     let error = Chain(&result.unwrap_err()).to_string();
-    assert!(error.contains(words), "{error}");
+    assert!(error.contains(expected), "{error}");
 }

@@ -205,10 +205,10 @@ mod tests {
     use crate::balancer::contract::{self, Fixture};
 
     /// The fake never blocks, so one poll is enough.
-    fn finish<T>(future: impl Future<Output = T>) -> T {
+    fn poll_once<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,
-            Poll::Pending => panic!("a fake waited"),
+            Poll::Pending => panic!("the fake should never block"),
         }
     }
 
@@ -244,37 +244,37 @@ mod tests {
 
     #[test]
     fn obeys_the_contract() {
-        finish(contract::check(&FakeBalancer::new()));
+        poll_once(contract::check(&FakeBalancer::new()));
     }
 
     #[test]
-    fn an_outage_lasts_until_it_is_lifted_and_changes_nothing() {
+    fn calls_during_outage_fail_without_effect() {
         let balancer = FakeBalancer::new();
         let h1 = target("h1", 1);
         balancer.outage(Some(FaultKind::Throttled));
         for _ in 0..3 {
-            assert_eq!(finish(balancer.join(&h1)).unwrap_err().kind, FaultKind::Throttled);
+            assert_eq!(poll_once(balancer.join(&h1)).unwrap_err().kind, FaultKind::Throttled);
         }
         balancer.outage(None);
         assert_eq!(balancer.now(&h1), TargetHealth::Absent);
-        finish(balancer.join(&h1)).unwrap();
+        poll_once(balancer.join(&h1)).unwrap();
         assert_eq!(balancer.calls(), [Call::Join(h1)]);
     }
 
     #[test]
-    fn a_stalled_balancer_admits_and_drains_no_target() {
+    fn stalled_balancer_freezes_target_health() {
         let balancer = FakeBalancer::new();
         let h1 = target("h1", 1);
         balancer.stall(true);
-        finish(balancer.join(&h1)).unwrap();
+        poll_once(balancer.join(&h1)).unwrap();
         for _ in 0..3 {
-            assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Initial);
+            assert_eq!(poll_once(balancer.health(&h1)).unwrap(), TargetHealth::Initial);
         }
-        finish(balancer.leave(&h1)).unwrap();
+        poll_once(balancer.leave(&h1)).unwrap();
         for _ in 0..3 {
-            assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Draining);
+            assert_eq!(poll_once(balancer.health(&h1)).unwrap(), TargetHealth::Draining);
         }
         balancer.forget(&h1);
-        assert_eq!(finish(balancer.health(&h1)).unwrap(), TargetHealth::Absent);
+        assert_eq!(poll_once(balancer.health(&h1)).unwrap(), TargetHealth::Absent);
     }
 }

@@ -95,7 +95,7 @@ mod tests {
     fn list(inventory: &FakeInventory) -> Result<Vec<Listed>, FaultKind> {
         match pin!(inventory.list()).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(listed) => listed.map_err(|fault| fault.kind),
-            Poll::Pending => panic!("a fake waited"),
+            Poll::Pending => panic!("the fake should never block"),
         }
     }
 
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn fails_as_scripted_and_lists_again() {
+    fn listing_recovers_after_scripted_faults() {
         let inventory = FakeInventory::new(vec![listed("h1")]);
         inventory.fail([FaultKind::Throttled]);
         inventory.outage(Some(FaultKind::Transient));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn terminated_is_not_the_same_as_not_listed() {
+    fn terminated_host_stays_listed() {
         let inventory = FakeInventory::new(vec![listed("h1"), listed("h2")]);
         inventory.terminate(&listed("h1").host);
         inventory.forget(&listed("h2").host);

@@ -83,7 +83,7 @@ mod tests {
             .poll(&mut Context::from_waker(Waker::noop()))
         {
             Poll::Ready(answer) => answer.map_err(|failure| failure.to_string()),
-            Poll::Pending => panic!("a fake waited"),
+            Poll::Pending => panic!("the fake should never block"),
         };
         prober.pass(one);
         assert_eq!(probe(one), Ok(()));

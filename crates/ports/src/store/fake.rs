@@ -176,10 +176,10 @@ mod tests {
     use crate::store::contract::{self, Fixture};
 
     /// The fake never blocks, so one poll is enough.
-    fn finish<T>(future: impl Future<Output = T>) -> T {
+    fn poll_once<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,
-            Poll::Pending => panic!("a fake waited"),
+            Poll::Pending => panic!("the fake should never block"),
         }
     }
 
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn obeys_the_contract() {
-        finish(contract::check(&TestFixture { store: FakeStore::new(3), made: Mutex::new(0) }));
+        poll_once(contract::check(&TestFixture { store: FakeStore::new(3), made: Mutex::new(0) }));
     }
 
     #[test]
@@ -238,19 +238,19 @@ mod tests {
         store.offer(&release);
         store.fail([FaultKind::Throttled, FaultKind::Transient]);
         assert_eq!(
-            finish(store.stage(&release, &Progress::ignored())).unwrap_err().kind,
+            poll_once(store.stage(&release, &Progress::ignored())).unwrap_err().kind,
             FaultKind::Throttled
         );
-        match finish(store.resolve(&release.source)) {
+        match poll_once(store.resolve(&release.source)) {
             Err(NotARelease::Fault(fault)) => assert_eq!(fault.kind, FaultKind::Transient),
             other => panic!("resolved as {other:?}"),
         }
         store.outage(Some(FaultKind::Permanent));
-        assert_eq!(finish(store.staged()).unwrap_err().kind, FaultKind::Permanent);
+        assert_eq!(poll_once(store.staged()).unwrap_err().kind, FaultKind::Permanent);
         store.outage(None);
-        assert_eq!(finish(store.staged()).unwrap(), BTreeSet::new());
+        assert_eq!(poll_once(store.staged()).unwrap(), BTreeSet::new());
         assert_eq!(store.calls(), []);
-        finish(store.stage(&release, &Progress::ignored())).unwrap();
+        poll_once(store.stage(&release, &Progress::ignored())).unwrap();
         assert_eq!(store.calls(), [Call::Stage(release.id)]);
     }
 
@@ -259,7 +259,7 @@ mod tests {
         let store = FakeStore::new(2);
         let old = release(1, false);
         store.offer(&Release { source: old.source.clone(), ..release(2, false) });
-        assert_eq!(finish(store.stage(&old, &Progress::ignored())).unwrap_err().kind, FaultKind::Permanent);
-        assert_eq!(finish(store.staged()).unwrap(), BTreeSet::new());
+        assert_eq!(poll_once(store.stage(&old, &Progress::ignored())).unwrap_err().kind, FaultKind::Permanent);
+        assert_eq!(poll_once(store.staged()).unwrap(), BTreeSet::new());
     }
 }

@@ -55,7 +55,7 @@ fn time_in_the_queue_does_not_count_as_staging() {
 }
 
 #[test]
-fn a_step_whose_start_is_gone_is_left_out() {
+fn step_without_start_event_is_omitted() {
     check(RolloutWord::Halted, &[(100, "staged"), (150, "soaking"), (170, "settled")], &[(50, 20)], 70);
 }
 
@@ -75,7 +75,7 @@ fn phases(word: RolloutWord, is_held: bool, events: &[(u64, &str)]) -> Vec<(Acti
 }
 
 #[test]
-fn the_time_in_which_no_host_has_a_step_is_a_wait() {
+fn gaps_between_steps_are_shown_as_waiting() {
     use Activity::{Paused, Waiting};
 
     let [staging, rolling] = [RolloutWord::Staging, RolloutWord::Rolling].map(Activity::Rollout);
@@ -97,7 +97,7 @@ fn the_time_in_which_no_host_has_a_step_is_a_wait() {
 }
 
 #[test]
-fn a_download_that_has_not_ended_is_not_a_wait() {
+fn unfinished_download_is_shown_as_staging() {
     let events = [(0, "began"), (2, "staged")];
     let staging = Activity::Rollout(RolloutWord::Staging);
     assert_eq!(phases(RolloutWord::Staging, false, &events), [(staging, 60)]);

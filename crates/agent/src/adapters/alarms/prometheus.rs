@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_incomplete_result_can_fire_but_is_never_quiet() {
+    fn partial_result_is_an_error_unless_it_fires() {
         for (field, is_complete) in [
             (r#""isPartial": false"#, true),
             (r#""warnings": ["PromQL info: metric might not be a counter"]"#, true),
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_has_names_and_addresses_as_literal_text() {
+    fn pattern_escapes_names_and_addresses() {
         let addresses = ["10.0.0.1", "fd00::1", "10.0.0.12", "10.0.1.1"].map(|it| it.parse().unwrap());
         assert_eq!(
             pattern(&["web.1".parse().unwrap()], addresses.into_iter()),

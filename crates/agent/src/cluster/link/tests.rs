@@ -9,7 +9,7 @@ use super::*;
 use crate::cluster::test_cluster::{TEST_TIMEOUT, two_nodes};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_stops_after_appending_causes_a_lost_answer() {
+async fn halt_after_append_returns_answer_lost() {
     let dir = tempfile::TempDir::new().unwrap();
     let (link, offline) = two_nodes(dir.path()).await;
     let before = link.node().status().borrow().last_log;

@@ -48,7 +48,7 @@ fn responder_keeps_address_while_change_is_pending() {
 }
 
 #[test]
-fn instances_change_together_until_they_run_at_their_new_port() {
+fn port_change_ignores_instances_at_once() {
     let [old, new] = [9000, 9001].map(|port| format!("instances_at_once = 1\nport = {port}"));
     assert_eq!(applied(&old, &new, true).instances_at_once, None);
     assert_eq!(applied(&old, &format!("{old}\n{CHECK}"), true).instances_at_once, Some(1));

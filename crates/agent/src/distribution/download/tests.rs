@@ -100,16 +100,16 @@ async fn pieces_and_failures_stream_to_children() {
     let dir = tempfile::tempdir().unwrap();
     let (original, seed) = seeded(dir.path()).await;
     let parent = TestPeer { registry: Arc::default(), ..seed.clone() };
-    let of_parent = both_trees(&[&TestPeer { fault: Fault::Stalls, ..seed }]);
-    let of_child = both_trees(&[&parent]);
+    let parent_sources = both_trees(&[&TestPeer { fault: Fault::Stalls, ..seed }]);
+    let child_sources = both_trees(&[&parent]);
     let received = Arc::new(AtomicU64::new(0));
     let registry = Registry::default();
     let ignored = Progress::ignored();
     let counter = received.clone();
     let progress = Progress::new(move |so_far| counter.store(so_far.bytes_done, Ordering::Relaxed));
     let (child, parent) = tokio::join!(
-        download(original.digest, &of_child, dir.path(), &registry, &progress),
-        download(original.digest, &of_parent, dir.path(), &parent.registry, &ignored),
+        download(original.digest, &child_sources, dir.path(), &registry, &progress),
+        download(original.digest, &parent_sources, dir.path(), &parent.registry, &ignored),
     );
     assert_eq!(parent.err().unwrap().to_string(), "h1: no answer in time");
     assert!(child.is_err());

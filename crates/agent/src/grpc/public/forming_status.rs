@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_lists_unreachable_hosts_first_and_names_all_hosts() {
+    fn summary_lists_unreachable_hosts_first() {
         let host = |name: &str| name.parse::<HostId>().unwrap();
         let at = |last: u8| SocketAddr::from(([10, 0, 0, last], 7100));
         let found =

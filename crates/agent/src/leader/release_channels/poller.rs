@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn failures_back_off_up_to_a_minute() {
-        let around = |poll: u64, failures: u32, expected: u64| {
+        let assert_pause = |poll: u64, failures: u32, expected: u64| {
             let paused = pause(Duration::from_secs(poll), failures).as_secs_f64();
             let expected = Duration::from_secs(expected).as_secs_f64();
             assert!((0.9 * expected..1.1 * expected).contains(&paused), "{paused} for {failures} of {poll}");
@@ -308,7 +308,7 @@ mod tests {
         for (poll, failures, expected) in
             [(10, 0, 10), (10, 1, 20), (10, 2, 40), (10, 3, 60), (10, u32::MAX, 60), (3600, 9, 3600)]
         {
-            around(poll, failures, expected);
+            assert_pause(poll, failures, expected);
         }
     }
 }

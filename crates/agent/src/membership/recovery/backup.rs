@@ -252,8 +252,8 @@ mod tests {
 
     #[track_caller]
     fn assert_rejected(file: &[u8], expected: &str) {
-        let why = read(file).expect_err("the file must be rejected").to_string();
-        assert!(why.contains(expected), "{expected:?} is not in {why:?}");
+        let error = read(file).expect_err("the file must be rejected").to_string();
+        assert!(error.contains(expected), "{expected:?} is not in {error:?}");
     }
 
     #[test]
@@ -299,9 +299,9 @@ mod tests {
         assert_rejected(&write(&about, &later).unwrap(), "has revision 7, but its state has revision 9");
         let later = write(&About { revision: Revision(9), ..about }, &later).unwrap();
         let later = String::from_utf8(later).unwrap();
-        let [these, those] = [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
+        let [old_lines, new_lines] = [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
         for mixed in
-            [[these[0], those[1], those[2]], [these[0], those[1], these[2]], [those[0], those[1], these[2]]]
+            [[old_lines[0], new_lines[1], new_lines[2]], [old_lines[0], new_lines[1], old_lines[2]], [new_lines[0], new_lines[1], old_lines[2]]]
         {
             assert_rejected((mixed.join("\n") + "\n").as_bytes(), "it is corrupt");
         }
@@ -312,10 +312,10 @@ mod tests {
         let Backup { about, fleet } = read(GOLDEN_V2.as_bytes()).unwrap();
         let bytes = GOLDEN_V2.len();
         assert!(write_within(bytes, &about, &fleet).is_ok());
-        let why = write_within(bytes - 1, &about, &fleet).unwrap_err().to_string();
+        let error = write_within(bytes - 1, &about, &fleet).unwrap_err().to_string();
         assert!(
-            why.contains(&format!("would take {bytes} bytes, and a backup of more than {}", bytes - 1)),
-            "{why}"
+            error.contains(&format!("would take {bytes} bytes, and a backup of more than {}", bytes - 1)),
+            "{error}"
         );
         let long = vec![b' '; api::BACKUP_LIMIT_BYTES + 1];
         assert_rejected(&long, "a backup has at most");

@@ -335,7 +335,7 @@ mod tests {
         let mut readers = Readers::open(logs_in(&service), &request).unwrap();
         let items = (0..10).flat_map(|_| readers.read_batches(false).unwrap());
         let attempts =
-            items.filter_map(|item| if let Item::Lines(of) = item { Some(of.attempt) } else { None });
+            items.filter_map(|item| if let Item::Lines(batch) = item { Some(batch.attempt) } else { None });
         assert_eq!(attempts.collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     }
 
@@ -343,14 +343,14 @@ mod tests {
     async fn follow_includes_new_instance_from_first_line() {
         let service = tempfile::tempdir().unwrap();
         write_log(&service, 0, "one\n");
-        let own = logs_in(&service);
+        let local_logs = logs_in(&service);
         let (to, mut items) = mpsc::channel(1);
-        let sending = tokio::spawn(own.send(request(), to));
+        let sending = tokio::spawn(local_logs.send(request(), to));
         let mut places = BTreeMap::new();
         let mut lines = Vec::new();
         let all = async {
             while lines.len() < 3 {
-                match items.recv().await.expect("the stream stays open").unwrap() {
+                match items.recv().await.expect("the stream should stay open").unwrap() {
                     // Like a real caller, start an unknown log at the announced position.
                     Item::Host(host) => {
                         for place in host.places {
@@ -360,17 +360,17 @@ mod tests {
                             write_log(&service, 1, "two\nthree\n");
                         }
                     }
-                    Item::Lines(of) => {
-                        let known = places[&of.log_key()];
-                        let attempt = of.attempt;
-                        let new = of.lines.into_iter().filter(|line| known < (attempt, line.next));
+                    Item::Lines(batch) => {
+                        let known = places[&batch.log_key()];
+                        let attempt = batch.attempt;
+                        let new = batch.lines.into_iter().filter(|line| known < (attempt, line.next));
                         lines.extend(new.map(|line| line.text));
                     }
                     Item::Gap(gap) => panic!("{gap:?}"),
                 }
             }
         };
-        timeout(Duration::from_secs(30), all).await.expect("all three lines");
+        timeout(Duration::from_secs(30), all).await.expect("all three lines should arrive");
         assert_eq!(lines, ["one", "two", "three"]);
         sending.abort();
     }

@@ -74,10 +74,10 @@ mod tests {
     const LOOPBACK: &str = "agent.listen = '127.0.0.1:1'\ninventory = { kind = 'static', hosts = [{ host = 'h1', address = '127.0.0.1:1' }] }";
     const EC2: &str = "agent.listen = '10.0.0.1:1'\nagent.advertise = '10.0.0.1:1'\nagent.zone = 'a'\ntransport.tls = 'aws'\ninventory = { kind = 'ec2', tags = { a = 'b' } }";
 
-    fn warns(base: &str, more: &str, words: &str) -> bool {
+    fn warns(base: &str, more: &str, expected: &str) -> bool {
         let common = "agent.host = 'h1'\ncluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80";
         let files = [common, base, more].map(|text| ("file".to_owned(), text.to_owned()));
-        warnings(&config::parse("files", &files).unwrap(), true).iter().any(|warning| warning.contains(words))
+        warnings(&config::parse("files", &files).unwrap(), true).iter().any(|warning| warning.contains(expected))
     }
 
     #[test]
@@ -86,7 +86,7 @@ mod tests {
         let limited =
             format!("{EC2}\nservice.api.port = 81\npeople.ci = {{ role = 'deployer', services = ['web'] }}");
         let token = format!("{LOOPBACK}\nservice.web.channel.url = 'https://h/a?token=1'");
-        for (base, key, words) in [
+        for (base, key, expected) in [
             (LOOPBACK, "access.local_accounts = 'root'", "every account"),
             (LOOPBACK, "service.web.user = 'web'", "runs as root"),
             (EC2, "access.unlisted = 'none'", "AWS account"),
@@ -95,7 +95,7 @@ mod tests {
             (&limited, "service.web.sources = ['/srv/web']", "ci may push"),
             (&token, "service.web.channel.url = 'https://h/a'", "token"),
         ] {
-            assert!(warns(base, "", words) && !warns(base, key, words), "{key}");
+            assert!(warns(base, "", expected) && !warns(base, key, expected), "{key}");
         }
     }
 }

@@ -47,7 +47,7 @@ async fn serve(listener: TcpListener, dir: std::path::PathBuf) {
         // Without PAM, sshd rejects accounts whose password is locked, such as `nobody`.
         sshd.arg("-oUsePAM=yes");
         sshd.stdin(stream.try_clone().unwrap()).stdout(stream).stderr(Stdio::null());
-        servers.push(sshd.spawn().expect("openssh-server is installed"));
+        servers.push(sshd.spawn().expect("failed to start sshd"));
     }
 }
 
@@ -75,19 +75,19 @@ async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
     let seen = check(&[&listed], &[]).await.unwrap();
     assert_eq!(seen, [host]);
     assert_eq!(check(&[&other, &other, &other, &other, &listed], &seen).await.unwrap(), seen);
-    let fails = |result: Result<_, String>, why| {
-        assert!(result.as_ref().is_err_and(|it| it.contains(why)), "{result:?}");
+    let assert_fails = |result: Result<_, String>, expected| {
+        assert!(result.as_ref().is_err_and(|it| it.contains(expected)), "{result:?}");
     };
-    fails(check(&[&other], &seen).await, "accepts no key");
-    fails(check(&[&listed], &[other]).await, "the host key has changed");
-    fails(check(&["two\nlines"], &seen).await, "is invalid");
+    assert_fails(check(&[&other], &seen).await, "accepts no key");
+    assert_fails(check(&[&listed], &[other]).await, "the host key has changed");
+    assert_fails(check(&["two\nlines"], &seen).await, "is invalid");
     server.abort();
     let _ = server.await;
-    fails(check(&[&listed], &seen).await, "Connection");
+    assert_fails(check(&[&listed], &seen).await, "Connection");
 }
 
 #[test]
-fn settings_lock_out_only_their_user_on_their_port() {
+fn sshd_restriction_applies_per_user_and_port() {
     let settings = "port 22\nlistenaddress [::]:22\npermitrootlogin no\nmaxsessions 10\n";
     assert_eq!(sshd::forbidding(settings, "root", 22), Some("PermitRootLogin no"));
     assert_eq!(sshd::forbidding(settings, "ann", 22), None);
@@ -95,7 +95,7 @@ fn settings_lock_out_only_their_user_on_their_port() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_servers_with_penalties_slow_the_checks_down() {
+async fn checks_are_paced_only_if_sshd_has_penalties() {
     for (software, expected) in [("OpenSSH_9.2p1 Debian", [0; 4]), ("OpenSSH_10.0", [0, 1, 5, 5])] {
         let pacing = Pacing::default();
         for pause in expected.map(Duration::from_secs) {
@@ -107,7 +107,7 @@ async fn only_servers_with_penalties_slow_the_checks_down() {
 }
 
 #[tokio::test]
-async fn the_nonce_of_an_earlier_attempt_confirms_nothing() {
+async fn stale_nonce_does_not_answer_challenge() {
     let challenges = Challenges::default();
     let earlier = challenges.open().nonce().to_owned();
     assert!(!challenges.is_open(&earlier) && challenges.next().now_or_never().is_none());

@@ -74,7 +74,7 @@ async fn agent_at_stream_limit_is_skipped() {
                 assert_eq!(item, Item::Gap(gap));
                 return;
             }
-            Step::Waiting(waits) => panic!("{waits:?}"),
+            Step::Waiting(wait) => panic!("{wait:?}"),
         }
     }
 }

@@ -41,14 +41,14 @@ fn request() -> LogsRequest {
 }
 
 /// Collects a summary of each message, up to the line `until`.
-async fn shown(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
+async fn read_until(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
     let mut shown = Vec::new();
     let last = format!("{} {} {}", until.0, until.1, until.2);
     while shown.last() != Some(&last) {
         match logs.next().await.unwrap().expect("the stream should stay open") {
-            Step::Item(Item::Lines(of)) => {
-                let line = |line: &LogLine| format!("{} {} {}", of.host, of.attempt, line.next);
-                shown.extend(of.lines.iter().map(line));
+            Step::Item(Item::Lines(batch)) => {
+                let line = |line: &LogLine| format!("{} {} {}", batch.host, batch.attempt, line.next);
+                shown.extend(batch.lines.iter().map(line));
             }
             Step::Item(Item::Gap(_)) => shown.push("gap".into()),
             Step::Item(Item::Host(host)) => shown.push(host.host),
@@ -79,11 +79,11 @@ async fn failover_resumes_logs_without_duplicates() {
     let second = agent(second).await;
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
     let mut logs = client.logs(request());
-    let shown = shown(&mut logs, ("h2", 2, 5)).await;
+    let shown = read_until(&mut logs, ("h2", 2, 5)).await;
     assert_eq!(shown, ["h1", "h2", "h1 2 15", "h1 2 20", "lost", "h1", "h1 2 25", "h2 2 5"]);
-    let asked = &second.script().read[0];
-    assert_eq!((asked.tail_lines, asked.follow), (10, true));
-    assert_eq!(asked.after, [place("h1", 2, 20), place("h2", 1, u64::MAX)], "also where no line was seen");
+    let received = &second.script().read[0];
+    assert_eq!((received.tail_lines, received.follow), (10, true));
+    assert_eq!(received.after, [place("h1", 2, 20), place("h2", 1, u64::MAX)], "hosts without lines should resume too");
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn gap_moves_position_even_backwards() {
     let first = agent(first).await;
     let second = agent(vec![lines("h1", 2, &[35]), StreamStep::KeepOpen]).await;
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
-    let shown = shown(&mut client.logs(request()), ("h1", 2, 35)).await;
+    let shown = read_until(&mut client.logs(request()), ("h1", 2, 35)).await;
     assert_eq!(shown, ["h1", "h1 2 90", "gap", "h1 2 30", "lost", "h1 2 35"]);
     assert_eq!(second.script().read[0].after, [place("h1", 2, 30)]);
 }
@@ -109,7 +109,7 @@ async fn logs_end_without_follow() {
     let client = Client::new(vec![live.address().clone()]);
     let request = LogsRequest { follow: false, after: vec![place("h1", 2, 0)], ..request() };
     let mut logs = client.logs(request);
-    assert_eq!(shown(&mut logs, ("h1", 2, 5)).await, ["h1", "h1 2 5"]);
+    assert_eq!(read_until(&mut logs, ("h1", 2, 5)).await, ["h1", "h1 2 5"]);
     assert_eq!(logs.next().await.unwrap(), None);
     assert_eq!(live.script().read[0].after, [place("h1", 2, 0)]);
 }

@@ -48,14 +48,14 @@ async fn watch_fails_over_without_gaps_or_duplicates() {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Item(_) => (),
             Step::Lost(attempt) => lost.push(attempt),
-            Step::Waiting(waits) => panic!("unexpected wait: {waits:?}"),
+            Step::Waiting(wait) => panic!("unexpected wait: {wait:?}"),
         }
     }
     assert_eq!(seen, [8, 9, 10]);
     assert_eq!(lost.len(), 1);
     assert_eq!(lost[0].address, *first.address());
-    let asked = second.script().watched[0].clone();
-    assert_eq!((asked.rollout, asked.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
+    let request = second.script().watched[0].clone();
+    assert_eq!((request.rollout, request.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
 /// Watches a rollout until it ends. `late` sends the result only after the watch has reported that it is waiting.
@@ -64,8 +64,8 @@ async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
     loop {
         match (watch.next().await.unwrap().unwrap(), late) {
             (Step::Item(WatchItem::Ended(_)), _) => return,
-            (Step::Waiting(waits), Some(late)) => {
-                assert_eq!(waits.left, None);
+            (Step::Waiting(wait), Some(late)) => {
+                assert_eq!(wait.left, None);
                 late.script().watches.push_back(vec![ended()]);
             }
             _ => (),
@@ -113,8 +113,8 @@ async fn lagging_agent_is_not_reported_as_no_quorum() {
 #[tokio::test]
 async fn gap_is_forwarded_to_caller() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let plays = vec![StreamStep::Send(WatchItem::Gap(gap)), send_event(20), ended()];
-    let agent = FakeAgent::start(Script { watches: [plays].into(), ..Script::default() }).await;
+    let steps = vec![StreamStep::Send(WatchItem::Gap(gap)), send_event(20), ended()];
+    let agent = FakeAgent::start(Script { watches: [steps].into(), ..Script::default() }).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), None, None);
     assert_eq!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Gap(gap))));
 }
@@ -136,10 +136,10 @@ async fn failed_watch_lists_every_attempt() {
 }
 
 #[tokio::test]
-async fn events_end_without_follow_and_are_refused_with_a_reason() {
-    let plays = vec![StreamStep::Send(EventItem::Event(event(3)))];
-    let no = StreamStep::Fail(Some(refusal::refused(&Refusal::NoRollout)));
-    let agent = FakeAgent::start(Script { events: [plays, vec![no]].into(), ..Script::default() }).await;
+async fn event_stream_ends_without_follow_or_on_refusal() {
+    let steps = vec![StreamStep::Send(EventItem::Event(event(3)))];
+    let rejection = StreamStep::Fail(Some(refusal::refused(&Refusal::NoRollout)));
+    let agent = FakeAgent::start(Script { events: [steps, vec![rejection]].into(), ..Script::default() }).await;
     let client = client(&[agent.address()]);
     let mut events = client.events(None, None, false);
     assert!(matches!(events.next().await.unwrap(), Some(Step::Item(EventItem::Event(_)))));
@@ -148,17 +148,17 @@ async fn events_end_without_follow_and_are_refused_with_a_reason() {
     assert_eq!(events.next().await.unwrap_err().exit(), Exit::Rejected);
 }
 
-fn picture(stale: bool) -> StreamStep<WatchItem> {
+fn send_status(stale: bool) -> StreamStep<WatchItem> {
     let stale = stale.then(|| Stale { reason: "h2 is away".into(), missing: Vec::new() });
     StreamStep::Send(WatchItem::Picture(status(9, stale)))
 }
 
 #[tokio::test]
 async fn watch_fails_over_to_agent_with_quorum() {
-    let without = vec![send_event(8), picture(true), StreamStep::KeepOpen];
-    let one = FakeAgent::start(Script { watches: [without].into(), ..Script::default() }).await;
-    let with = vec![picture(false), send_event(9), ended()];
-    let two = FakeAgent::start(Script { watches: [with].into(), ..Script::default() }).await;
+    let without_quorum = vec![send_event(8), send_status(true), StreamStep::KeepOpen];
+    let one = FakeAgent::start(Script { watches: [without_quorum].into(), ..Script::default() }).await;
+    let with_quorum = vec![send_status(false), send_event(9), ended()];
+    let two = FakeAgent::start(Script { watches: [with_quorum].into(), ..Script::default() }).await;
     let mut watch =
         client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let mut seen = Vec::new();
@@ -167,7 +167,7 @@ async fn watch_fails_over_to_agent_with_quorum() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Item(_) | Step::Lost(_) => (),
-            Step::Waiting(waits) => waited.push(waits.reason),
+            Step::Waiting(wait) => waited.push(wait.reason),
         }
     }
     assert_eq!(seen, [8, 9]);
@@ -176,15 +176,15 @@ async fn watch_fails_over_to_agent_with_quorum() {
 
 #[tokio::test]
 async fn a_watch_ends_when_no_agent_finds_a_quorum() {
-    let without = || vec![picture(true), StreamStep::KeepOpen];
-    let script = Script { watches: [without(), without(), without()].into(), ..Script::default() };
+    let without_quorum = || vec![send_status(true), StreamStep::KeepOpen];
+    let script = Script { watches: [without_quorum(), without_quorum(), without_quorum()].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let began = Instant::now();
     let mut waited = Vec::new();
     let error = loop {
         match watch.next().await {
-            Ok(Some(Step::Waiting(waits))) => waited.push(waits),
+            Ok(Some(Step::Waiting(wait))) => waited.push(wait),
             Ok(step) => assert!(step.is_some(), "the watch ended without an error"),
             Err(error) => break error,
         }
@@ -192,13 +192,13 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(error.to_string().contains("no quorum: h2 is away"), "{error}");
     assert!(began.elapsed() >= TIMEOUTS.quorum, "gave up after {:?}", began.elapsed());
-    assert!(waited.iter().all(|waits| waits.left.is_some()) && !waited.is_empty(), "{waited:?}");
+    assert!(waited.iter().all(|wait| wait.left.is_some()) && !waited.is_empty(), "{waited:?}");
 }
 
 #[tokio::test]
-async fn patient_watch_survives_lost_quorum() {
-    let first = vec![send_event(8), picture(true), StreamStep::KeepOpen];
-    let last = vec![picture(false), send_event(9), ended()];
+async fn watch_without_timeout_survives_lost_quorum() {
+    let first = vec![send_event(8), send_status(true), StreamStep::KeepOpen];
+    let last = vec![send_status(false), send_event(9), ended()];
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
     let back = FakeAgent::start(Script::default()).await;
     let addresses = [agent.address(), back.address()];
@@ -209,10 +209,10 @@ async fn patient_watch_survives_lost_quorum() {
     while let Some(step) = watch.next().await.unwrap() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
-            Step::Waiting(waits) => {
-                assert_eq!(waits.left, None);
+            Step::Waiting(wait) => {
+                assert_eq!(wait.left, None);
                 // Restore the quorum only after a watch with the normal timeout would have failed.
-                back.script().watches.extend(last.take_if(|_| waits.lasted > TIMEOUTS.quorum));
+                back.script().watches.extend(last.take_if(|_| wait.lasted > TIMEOUTS.quorum));
             }
             Step::Item(_) | Step::Lost(_) => (),
         }

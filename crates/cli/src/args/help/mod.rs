@@ -107,8 +107,8 @@ mod tests {
     use super::*;
 
     fn help(input: &str) -> String {
-        let words = ["deployinator"].into_iter().chain(input.split(' '));
-        parser("1.0.0").try_get_matches_from(words).expect_err("help ends the parsing").to_string()
+        let argv = ["deployinator"].into_iter().chain(input.split(' '));
+        parser("1.0.0").try_get_matches_from(argv).expect_err("the parser should return help").to_string()
     }
 
     #[test]

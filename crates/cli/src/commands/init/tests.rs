@@ -143,7 +143,7 @@ fn phoenix_starts_its_server() {
 }
 
 #[test]
-fn a_distributed_node_gets_no_known_cookie() {
+fn distributed_node_gets_no_default_cookie() {
     for (file, is_distributed) in [
         (("rel/env.sh.eex", "export RELEASE_DISTRIBUTION=name"), true),
         (("rel/env.sh.eex", "# export RELEASE_DISTRIBUTION=name"), false),
@@ -307,7 +307,7 @@ fn node_avoids_development_commands() {
 }
 
 #[test]
-fn laravel_is_not_node() {
+fn laravel_is_detected_despite_package_json() {
     let files = [("artisan", ""), ("composer.json", "{}"), ("package.json", "{}"), ("app/Jobs/A.php", "")];
     assert_eq!(detect(&files).kind, "Laravel");
     assert_output(&files, &[r#""migrate", "--force"]"#, "--listen :$PORT", "queue:work", "the same user"]);
@@ -328,7 +328,7 @@ fn persistent_folders_get_a_warning() {
 }
 
 #[test]
-fn name_is_the_first_distinctive_one() {
+fn derived_name_skips_generic_candidates() {
     let dir = tempfile::tempdir().unwrap();
     for repository in ["wiki", "app"] {
         fs::create_dir_all(dir.path().join(repository).join(".git")).unwrap();
@@ -384,7 +384,7 @@ fn volumes_with_data_become_persistent() {
 }
 
 #[test]
-fn assets_are_set_only_where_the_key_is_enough() {
+fn assets_key_is_set_only_for_supported_projects() {
     let rails = [RAILS[0], RAILS[1], ("Gemfile", "gem 'propshaft'"), ("app/assets/a.css", "")];
     assert_output(&rails, &[r#"assets = "public/assets""#]);
     let laravel =

@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn exports_are_read_or_questioned() {
+    fn escapes_are_parsed_and_ambiguous_values_warn() {
         for (text, value, warning, is_doubtful) in [
             (r#"A="wow\!\`\t""#, "wow!`\t", "0.4.0", false),
             (r"export A='it'\''s\'\'''", r"it's\'", "", false),

@@ -386,7 +386,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_wave_that_may_have_changed_nothing_is_no_canary() {
+    fn possibly_no_op_wave_does_not_count_as_canary() {
         let has_passed = |name: Option<&str>, reboot| {
             let id = name.map(|name| format!("mxgjd2a4zyan9szh09sv6kyxp21zyv6h-{name}"));
             let target = id.map(|id| Release { id, ..Default::default() });

@@ -151,7 +151,7 @@ pub(crate) fn releases<'a>(
 mod tests {
     use super::*;
 
-    fn resolve(typed: &str) -> Result<String, String> {
+    fn resolve(input: &str) -> Result<String, String> {
         let known = [
             "dir-0123456789abcdef",
             "dir-0199999999999999",
@@ -160,7 +160,7 @@ mod tests {
             "dir-0123456789abcdef",
         ];
         let known = known.map(str::to_owned);
-        release(known.iter(), typed, "look", "`deployinator status`").map_err(|failure| failure.text)
+        release(known.iter(), input, "look", "`deployinator status`").map_err(|failure| failure.text)
     }
 
     #[test]
@@ -179,15 +179,15 @@ mod tests {
 
     #[test]
     fn unique_prefix_selects_release() {
-        for typed in ["dir-012", "dir-0123456789", "dir-0123456789abcdef"] {
-            assert_eq!(resolve(typed).as_deref(), Ok("dir-0123456789abcdef"), "{typed}");
+        for input in ["dir-012", "dir-0123456789", "dir-0123456789abcdef"] {
+            assert_eq!(resolve(input).as_deref(), Ok("dir-0123456789abcdef"), "{input}");
         }
         assert_eq!(resolve("dir-01").as_deref(), Ok("dir-01"), "an exact match wins over a prefix");
         let web = "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
-        for typed in
+        for input in
             ["mxg", "mxgjd2-web-1.2", web, &format!("/nix/store/{web}"), &format!("/nix/store/{web}/")]
         {
-            assert_eq!(resolve(typed).as_deref(), Ok(web), "{typed}");
+            assert_eq!(resolve(input).as_deref(), Ok(web), "{input}");
         }
     }
 

@@ -214,21 +214,21 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_needs_a_digest_in_its_name_or_beside_it() {
+    fn archive_url_requires_a_digest() {
         let digest = "0123456789abcdef".repeat(4);
         let resolve = |address: &str, sha256: Option<&str>| resolve(Path::new(address), sha256);
         let named = format!("s3://releases/web/dist-{digest}.tar.zst?region=eu-west-1");
         assert_eq!(resolve(&named, None).unwrap().name, named);
         let beside = resolve("https://example.com/web.tar.zst", Some(&digest)).unwrap();
         assert_eq!(beside.name, format!("https://example.com/web.tar.zst#sha256={digest}"));
-        for (address, sha256, exit, words) in [
+        for (address, sha256, exit, expected) in [
             ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
             ("https://example.com/web.tar.zst", Some("12"), Exit::Rejected, "64 hexadecimal digits"),
             ("s3://releases", Some(&*digest), Exit::Rejected, "its address must be s3://BUCKET/KEY"),
             ("/srv/releases/42", Some(&*digest), Exit::Usage, "--sha256 is for an archive"),
         ] {
             let failure = resolve(address, sha256).unwrap_err();
-            assert!(failure.exit == exit && failure.text.contains(words), "{failure:?}");
+            assert!(failure.exit == exit && failure.text.contains(expected), "{failure:?}");
         }
     }
 

@@ -22,7 +22,7 @@ fn many(count: usize) -> Vec<HostStatus> {
 }
 
 #[test]
-fn large_fleet_is_grouped_and_outliers_are_named() {
+fn large_fleet_is_grouped_and_outliers_are_listed() {
     let mut hosts = many(30);
     hosts[4].availability = Availability::Out.into();
     hosts[4].trouble = "the probe does not pass".into();
@@ -69,9 +69,9 @@ fn drained_and_excluded_hosts_show_reason_and_undo() {
 fn terminating_host_shows_reason_without_undo() {
     let name = model::termination::Initiator::Group.name().to_owned();
     let by = Some(Operator { name, reason: "the instance ends".into(), caller: None });
-    let mut leaves = host("i-1");
-    (leaves.excluded, leaves.parked) = (by.clone(), by);
-    let text = rendered(&service(vec![leaves]), OPTIONS);
+    let mut terminating = host("i-1");
+    (terminating.excluded, terminating.parked) = (by.clone(), by);
+    let text = rendered(&service(vec![terminating]), OPTIONS);
     assert!(text.contains("taken out of service by its Auto Scaling group: the instance ends"), "{text}");
     assert!(!text.contains("deployinator"), "{text}");
 }
@@ -98,7 +98,7 @@ fn staging_progress_is_shown_per_host_and_group() {
 }
 
 #[test]
-fn the_count_of_signatures_is_left_to_the_hold() {
+fn unsigned_host_row_omits_signature_count() {
     let why = "too few signatures: 0 of 2 people signed";
     let h1 = HostStatus {
         stage_trouble: Some(why.into()),

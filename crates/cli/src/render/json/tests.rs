@@ -118,7 +118,7 @@ fn event_json_has_recorded_fields() {
 }
 
 #[test]
-fn an_event_of_a_newer_agent_keeps_its_name_and_sentence() {
+fn unknown_event_kinds_and_values_are_preserved() {
     let newer = Event { kind: "moon_phase".into(), text: "the moon is full".into(), ..Event::default() };
     let shown = event(&newer);
     assert_eq!((&shown["kind"], &shown["detail"]), (&json!("moon_phase"), &Value::Null));

@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_countdown_is_not_a_change_but_another_number_is() {
+    fn durations_are_stripped_but_other_numbers_are_kept() {
         for left in ["1m 5s", "59s", "1s 400ms", "250ms"] {
             assert_eq!(
                 without_durations(&format!("status 503; retrying in {left}")),

@@ -74,7 +74,7 @@ fn close(listener: TcpListener) {
 async fn a_first_start_is_refused_on_a_taken_port() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
-    let found = world.look_ahead(vec![], true).await.host.expect("an obstacle");
+    let found = world.look_ahead(vec![], true).await.host.expect("missing obstacle");
     assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
     let Err(Denied::Fault(fault)) = start(&world).await else { panic!("expected a fault") };
     assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
@@ -85,7 +85,7 @@ async fn a_first_start_is_refused_on_a_taken_port() {
 }
 
 #[tokio::test]
-async fn listener_that_appears_with_the_start_belongs_to_the_service() {
+async fn listener_opened_after_start_is_not_a_conflict() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let free = listener.local_addr().unwrap();
     close(listener);
@@ -114,8 +114,8 @@ async fn probe_is_ignored_while_port_owner_is_uncertain() {
 async fn a_hung_check_is_not_run_a_second_time() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
-    let hangs = Arc::clone(&world.site.check_running).lock_owned().await;
+    let guard = Arc::clone(&world.site.check_running).lock_owned().await;
     assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
-    drop(hangs);
+    drop(guard);
     assert!(world.look_ahead(vec![], true).await.host.is_some());
 }

@@ -10,12 +10,12 @@ use super::*;
 
 const GRACE: Duration = Duration::from_secs(1);
 
-struct World {
+struct Fixture {
     dir: TempDir,
     keepers: Vec<FakeSupervisor>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let keepers = (0..4).map(|_| FakeSupervisor::new()).collect();
         Self { dir: tempfile::tempdir().unwrap(), keepers }
@@ -35,7 +35,7 @@ impl World {
         self.keepers.iter().map(pid).collect()
     }
 
-    fn run(&self) -> usize {
+    fn running_count(&self) -> usize {
         self.pids().into_iter().flatten().count()
     }
 }
@@ -55,8 +55,8 @@ fn launch(revision: u64, release: &str) -> Launch {
     }
 }
 
-fn runs(seen: &Observation) -> Option<(&str, u64)> {
-    match &seen.process {
+fn running_release(observation: &Observation) -> Option<(&str, u64)> {
+    match &observation.process {
         Process::Running { release, fence, .. } => Some((release.as_str(), fence.revision.0)),
         Process::Stopped | Process::Exited { .. } => None,
     }
@@ -64,10 +64,10 @@ fn runs(seen: &Observation) -> Option<(&str, u64)> {
 
 #[tokio::test]
 async fn each_instance_has_own_port_and_index() {
-    let world = World::new();
-    let seen = world.agent(3).start(&launch(2, "a")).await.unwrap();
-    assert_eq!((runs(&seen), seen.instances.len(), world.run()), (Some(("a", 2)), 3, 3));
-    for (number, keeper) in world.keepers.iter().take(3).enumerate() {
+    let fixture = Fixture::new();
+    let observation = fixture.agent(3).start(&launch(2, "a")).await.unwrap();
+    assert_eq!((running_release(&observation), observation.instances.len(), fixture.running_count()), (Some(("a", 2)), 3, 3));
+    for (number, keeper) in fixture.keepers.iter().take(3).enumerate() {
         let started = keeper.started();
         let environment = &started.first().expect("the instance should have started").environment;
         assert_eq!(environment["PORT"], (8080 + number).to_string());
@@ -79,21 +79,21 @@ async fn each_instance_has_own_port_and_index() {
 #[tokio::test]
 async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
     for done in 0..=3 {
-        let world = World::new();
-        let before = world.agent(3);
+        let fixture = Fixture::new();
+        let before = fixture.agent(3);
         before.start(&launch(1, "a")).await.unwrap();
         before.stop(fence(2), GRACE).await.unwrap();
         for number in 0..done {
             before.keepers[number].start(&before.launch(&launch(2, "b"), fence(2), number)).await.unwrap();
         }
-        let pids = world.pids();
-        let agent = world.agent(3);
-        let seen = agent.observe().await.unwrap();
-        assert_eq!(runs(&seen), (done == 3).then_some(("b", 2)), "after {done} of 3");
-        let seen = agent.start(&launch(2, "b")).await.unwrap();
-        assert_eq!((runs(&seen), world.run()), (Some(("b", 2)), 3), "after {done} of 3");
+        let pids = fixture.pids();
+        let agent = fixture.agent(3);
+        let observation = agent.observe().await.unwrap();
+        assert_eq!(running_release(&observation), (done == 3).then_some(("b", 2)), "after {done} of 3");
+        let observation = agent.start(&launch(2, "b")).await.unwrap();
+        assert_eq!((running_release(&observation), fixture.running_count()), (Some(("b", 2)), 3), "after {done} of 3");
         for (number, pid) in pids.into_iter().enumerate().filter_map(|(n, pid)| Some((n, pid?))) {
-            assert_eq!(world.pids()[number], Some(pid), "instance {number} ran, and was left alone");
+            assert_eq!(fixture.pids()[number], Some(pid), "instance {number} should not restart");
         }
     }
 }
@@ -101,46 +101,46 @@ async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
 #[tokio::test]
 async fn an_interrupted_stop_counts_as_running_and_is_resumed() {
     for done in 0..=3 {
-        let world = World::new();
-        let before = world.agent(3);
+        let fixture = Fixture::new();
+        let before = fixture.agent(3);
         before.start(&launch(1, "a")).await.unwrap();
         for number in 0..done {
             before.keepers[number].stop(fence(2), GRACE).await.unwrap();
         }
-        let agent = world.agent(3);
-        let seen = agent.observe().await.unwrap();
-        assert_eq!(runs(&seen), (done < 3).then_some(("a", 1)), "after {done} of 3");
+        let agent = fixture.agent(3);
+        let observation = agent.observe().await.unwrap();
+        assert_eq!(running_release(&observation), (done < 3).then_some(("a", 1)), "after {done} of 3");
         if done > 0 && done < 3 {
             for (revision, release) in [(2, "a"), (2, "b")] {
                 let refused = agent.start(&launch(revision, release)).await.unwrap_err();
                 assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused}");
-                assert_eq!(world.run(), 3 - done, "nothing was started beside it");
+                assert_eq!(fixture.running_count(), 3 - done, "nothing was started beside it");
             }
         }
-        let seen = agent.stop(fence(2), GRACE).await.unwrap();
-        assert_eq!((seen.process, world.run()), (Process::Stopped, 0));
+        let observation = agent.stop(fence(2), GRACE).await.unwrap();
+        assert_eq!((observation.process, fixture.running_count()), (Process::Stopped, 0));
     }
 }
 
 /// After a reboot one instance failed to start, and a no-op change has since raised the host's own fence.
 #[tokio::test]
 async fn missing_instance_starts_with_shared_fence() {
-    let world = World::new();
-    let agent = world.agent(3);
+    let fixture = Fixture::new();
+    let agent = fixture.agent(3);
     agent.start(&launch(2, "a")).await.unwrap();
-    world.keepers[1].reboot();
-    assert_eq!(runs(&agent.observe().await.unwrap()), None);
-    let seen = agent.start(&launch(5, "a")).await.unwrap();
-    assert_eq!((runs(&seen), world.run()), (Some(("a", 2)), 3));
+    fixture.keepers[1].reboot();
+    assert_eq!(running_release(&agent.observe().await.unwrap()), None);
+    let observation = agent.start(&launch(5, "a")).await.unwrap();
+    assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), 3));
     let other = agent.start(&launch(5, "a")).await.unwrap_err();
-    assert!(matches!(other, SupervisorError::Occupied { .. }), "all run: {other}");
+    assert!(matches!(other, SupervisorError::Occupied { .. }), "all instances are running: {other}");
 }
 
 #[tokio::test]
 async fn other_release_or_newer_fence_blocks_start() {
-    let world = World::new();
-    world.keepers[2].start(&launch(3, "b")).await.unwrap();
-    let agent = world.agent(3);
+    let fixture = Fixture::new();
+    fixture.keepers[2].start(&launch(3, "b")).await.unwrap();
+    let agent = fixture.agent(3);
     // The service was never started with three instances, so the process there is reported but not reused.
     let refused = agent.start(&launch(4, "a")).await.unwrap_err();
     assert!(
@@ -149,97 +149,97 @@ async fn other_release_or_newer_fence_blocks_start() {
     );
     let refused = agent.start(&launch(2, "b")).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { newest, .. } if newest == fence(3)), "{refused}");
-    assert_eq!(world.run(), 1);
+    assert_eq!(fixture.running_count(), 1);
 }
 
 #[tokio::test]
 async fn failed_instance_leaves_start_incomplete() {
-    let world = World::new();
-    world.keepers[2].script("/b/bin/serve", Program::Missing);
-    let agent = world.agent(3);
+    let fixture = Fixture::new();
+    fixture.keepers[2].script("/b/bin/serve", Program::Missing);
+    let agent = fixture.agent(3);
     let refused = agent.start(&launch(2, "b")).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused}");
-    let seen = agent.observe().await.unwrap();
-    assert_eq!(seen.process, Process::Stopped);
-    assert_eq!(seen.instances.iter().filter(|one| one.is_running()).count(), 2, "the state should be reported");
+    let observation = agent.observe().await.unwrap();
+    assert_eq!(observation.process, Process::Stopped);
+    assert_eq!(observation.instances.iter().filter(|one| one.is_running()).count(), 2, "the state should be reported");
     // The rollback carries the same fence.
     assert_eq!(agent.stop(fence(2), GRACE).await.unwrap().process, Process::Stopped);
-    assert_eq!(world.run(), 0);
+    assert_eq!(fixture.running_count(), 0);
 }
 
 #[tokio::test]
 async fn new_count_applies_only_after_full_stop() {
     for (before, after) in [(3, 1), (1, 3), (3, 2), (2, 4)] {
-        let world = World::new();
-        world.agent(before).start(&launch(1, "a")).await.unwrap();
-        let pids = world.pids();
-        let agent = world.agent(after);
-        let seen = agent.observe().await.unwrap();
+        let fixture = Fixture::new();
+        fixture.agent(before).start(&launch(1, "a")).await.unwrap();
+        let pids = fixture.pids();
+        let agent = fixture.agent(after);
+        let observation = agent.observe().await.unwrap();
         assert_eq!(
-            (runs(&seen), seen.instances.len()),
+            (running_release(&observation), observation.instances.len()),
             (Some(("a", 1)), if before == 1 { 0 } else { before })
         );
         agent.keep_running(fence(1), true).await.unwrap();
         agent.start(&launch(1, "a")).await.unwrap();
-        assert_eq!(world.pids(), pids, "{before} to {after}");
-        let change = seen.change;
-        let seen = agent.stop(fence(2), GRACE).await.unwrap();
-        assert_eq!((seen.process, world.run()), (Process::Stopped, 0), "{before} to {after}");
-        let seen = agent.start(&launch(2, "a")).await.unwrap();
-        assert_eq!((runs(&seen), world.run()), (Some(("a", 2)), after));
-        assert!(change < seen.change, "the count of changes never falls: {change} {}", seen.change);
+        assert_eq!(fixture.pids(), pids, "{before} to {after}");
+        let change = observation.change;
+        let observation = agent.stop(fence(2), GRACE).await.unwrap();
+        assert_eq!((observation.process, fixture.running_count()), (Process::Stopped, 0), "{before} to {after}");
+        let observation = agent.start(&launch(2, "a")).await.unwrap();
+        assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), after));
+        assert!(change < observation.change, "the count of changes never falls: {change} {}", observation.change);
         // The next agent finds the same state.
-        assert_eq!(runs(&world.agent(before).observe().await.unwrap()), Some(("a", 2)));
+        assert_eq!(running_release(&fixture.agent(before).observe().await.unwrap()), Some(("a", 2)));
     }
 }
 
 #[tokio::test]
 async fn the_exit_of_any_instance_is_reported() {
-    let world = World::new();
-    let agent = world.agent(3);
-    for (revision, ends) in [(1, 0), (2, 1), (3, 2)] {
-        let seen = agent.start(&launch(revision, "a")).await.unwrap();
-        let wait = agent.changed(seen.change);
-        world.keepers[ends].exit(Exit::Code(9));
-        let news = tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the exit should be reported").unwrap();
-        assert!(matches!(news.process, Process::Exited { exit: Exit::Code(9), .. }), "{news:?}");
+    let fixture = Fixture::new();
+    let agent = fixture.agent(3);
+    for (revision, exiting) in [(1, 0), (2, 1), (3, 2)] {
+        let observation = agent.start(&launch(revision, "a")).await.unwrap();
+        let wait = agent.changed(observation.change);
+        fixture.keepers[exiting].exit(Exit::Code(9));
+        let changed = tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the exit should be reported").unwrap();
+        assert!(matches!(changed.process, Process::Exited { exit: Exit::Code(9), .. }), "{changed:?}");
         agent.stop(fence(revision + 1), GRACE).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_fault_names_its_instance_and_is_not_an_observation() {
-    let world = World::new();
-    let agent = world.agent(2);
-    world.keepers[1].fail(1);
+async fn keeper_fault_is_returned_with_instance_number() {
+    let fixture = Fixture::new();
+    let agent = fixture.agent(2);
+    fixture.keepers[1].fail(1);
     let fault = agent.observe().await.unwrap_err();
     assert!(Chain(&fault).to_string().starts_with("instance 1: "), "{}", Chain(&fault));
     agent.start(&launch(1, "a")).await.unwrap();
-    world.keepers[1].fail(1);
+    fixture.keepers[1].fail(1);
     agent.stop(fence(2), GRACE).await.unwrap_err();
-    assert_eq!(runs(&agent.observe().await.unwrap()), Some(("a", 1)), "it is stopped again");
+    assert_eq!(running_release(&agent.observe().await.unwrap()), Some(("a", 1)), "a failed stop should leave it running");
 }
 
 #[tokio::test]
 async fn migrations_run_through_the_first_instance() {
-    let world = World::new();
-    let agent = world.agent(2);
+    let fixture = Fixture::new();
+    let agent = fixture.agent(2);
     agent.start(&launch(1, "a")).await.unwrap();
-    let seen = agent.migrate(&launch(3, "b")).await.unwrap();
-    assert_eq!(runs(&seen), Some(("a", 1)));
-    assert!(matches!(seen.migration, Some((_, MigrationRun::Running { .. }))), "{seen:?}");
-    let migrated: Vec<usize> = world.keepers.iter().map(|keeper| keeper.migrated().len()).collect();
+    let observation = agent.migrate(&launch(3, "b")).await.unwrap();
+    assert_eq!(running_release(&observation), Some(("a", 1)));
+    assert!(matches!(observation.migration, Some((_, MigrationRun::Running { .. }))), "{observation:?}");
+    let migrated: Vec<usize> = fixture.keepers.iter().map(|keeper| keeper.migrated().len()).collect();
     assert_eq!(migrated, [1, 0, 0, 0]);
-    let seen = agent.stop_migration(fence(3), GRACE).await.unwrap();
-    assert!(matches!(seen.migration, Some((_, MigrationRun::Ended { .. }))), "{seen:?}");
+    let observation = agent.stop_migration(fence(3), GRACE).await.unwrap();
+    assert!(matches!(observation.migration, Some((_, MigrationRun::Ended { .. }))), "{observation:?}");
 }
 
 #[tokio::test]
 async fn tail_comes_from_exited_instance() {
-    let world = World::new();
-    let words = |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
-    world.keepers[1].script("/b/bin/serve", words("one\nno room\n"));
-    let agent = world.agent(3);
+    let fixture = Fixture::new();
+    let failing_program = |output: &str| Program::Exits { exit: Exit::Code(1), output: output.to_owned() };
+    fixture.keepers[1].script("/b/bin/serve", failing_program("one\nno room\n"));
+    let agent = fixture.agent(3);
     agent.start(&launch(2, "b")).await.unwrap();
     assert_eq!(agent.tail(fence(2), false, 1000).await.unwrap(), "--- instance 1 ---\none\nno room\n");
     assert_eq!(agent.tail(fence(2), false, 30).await.unwrap(), "--- instance 1 ---\nno room\n");

@@ -29,12 +29,12 @@ struct Fleet {
 
 impl Fleet {
     fn running(hosts: usize) -> Self {
-        let mut fleet = Self::default().with_new(hosts);
+        let mut fleet = Self::default().with_new_hosts(hosts);
         fleet.apply();
         fleet
     }
 
-    fn with_new(mut self, hosts: usize) -> Self {
+    fn with_new_hosts(mut self, hosts: usize) -> Self {
         for _ in 0..hosts {
             let number = u8::try_from(self.hosts.len() + 1).unwrap();
             let facts = Facts {
@@ -135,7 +135,7 @@ fn web(plan: &HostPlan) -> &config::Service {
 #[test]
 fn a_new_fleet_gets_tls_and_a_service_account() {
     for options in [WEB, "--service web --port 8080", "--service web"] {
-        for plan in Fleet::default().with_new(3).plan(options).unwrap() {
+        for plan in Fleet::default().with_new_hosts(3).plan(options).unwrap() {
             assert_eq!(written(&plan), [FLEET_FILE, INVENTORY_FILE, WEB_FILE, HOST_FILE]);
             assert!(
                 plan.settings.transport.tls.is_some()
@@ -162,9 +162,9 @@ fn a_repeated_run_changes_nothing() {
 
 #[test]
 fn a_run_resumes_after_any_file() {
-    let complete = Fleet::default().with_new(2).plan(WEB).unwrap();
+    let complete = Fleet::default().with_new_hosts(2).plan(WEB).unwrap();
     for count in 0..=complete[0].files.len() {
-        let mut fleet = Fleet::default().with_new(2);
+        let mut fleet = Fleet::default().with_new_hosts(2);
         let (done, remaining) = complete[0].files.split_at(count);
         fleet.hosts[0].facts.ca = Some("our CA".into());
         fleet.hosts[0].facts.files.0.extend(done.to_vec());
@@ -175,7 +175,7 @@ fn a_run_resumes_after_any_file() {
 
 #[test]
 fn added_hosts_cannot_form_a_cluster_by_themselves() {
-    let mut fleet = Fleet::running(1).with_new(4);
+    let mut fleet = Fleet::running(1).with_new_hosts(4);
     assert!(fleet.plan("").unwrap().iter().all(|plan| plan.settings.cluster.bootstrap_expect == 5));
     fleet.file(0, "90-mine.toml").push_str("cluster.bootstrap_expect = 1");
     fleet.assert_refused("", "would override");
@@ -186,14 +186,14 @@ fn added_hosts_cannot_form_a_cluster_by_themselves() {
 #[test]
 fn agents_restart_only_if_bootstrap_expect_is_no_longer_a_majority() {
     for (added, refresh) in [(2, Refresh::Reload), (3, Refresh::Restart)] {
-        let plans = Fleet::running(3).with_new(added).plan(WEB).unwrap();
+        let plans = Fleet::running(3).with_new_hosts(added).plan(WEB).unwrap();
         assert_eq!((written(&plans[0]), plans[0].refresh), (vec![INVENTORY_FILE], Some(refresh)));
     }
 }
 
 #[test]
 fn edits_are_kept_and_copied_to_new_hosts() {
-    let mut fleet = Fleet::running(2).with_new(1);
+    let mut fleet = Fleet::running(2).with_new_hosts(1);
     fleet.edit(0, WEB_FILE, "8080", "9090");
     fleet.edit(0, WEB_FILE, "# balancer", "balancer");
     fleet.edit(1, WEB_FILE, "# socket", "socket");
@@ -209,8 +209,8 @@ fn edits_are_kept_and_copied_to_new_hosts() {
 }
 
 #[test]
-fn file_that_was_prepared_on_a_new_host_adds_to_the_service() {
-    let mut fleet = Fleet::default().with_new(1);
+fn existing_file_on_new_host_is_merged() {
+    let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.file(0, "90-mine.toml").push_str("service.web.environment.A = 'b'");
     let plan = &fleet.plan(WEB).unwrap()[0];
     assert!(plan.accounts.contains("web") && web(plan).environment.len() == 1);
@@ -228,7 +228,7 @@ fn a_second_service_gets_its_own_file_and_account() {
 fn a_reinstalled_host_must_be_removed_first() {
     let mut fleet = Fleet::running(3);
     fleet.hosts.pop();
-    let mut fleet = fleet.with_new(1);
+    let mut fleet = fleet.with_new_hosts(1);
     fleet.assert_refused("", "already has a host named h3");
     fleet.members.as_mut().unwrap().pop();
     fleet.apply();
@@ -237,7 +237,7 @@ fn a_reinstalled_host_must_be_removed_first() {
 #[test]
 fn an_unsuitable_host_is_refused() {
     let check = |change: fn(&mut Facts), cause| {
-        let mut fleet = Fleet::default().with_new(2);
+        let mut fleet = Fleet::default().with_new_hosts(2);
         change(&mut fleet.hosts[1].facts);
         fleet.assert_refused(WEB, cause);
     };
@@ -259,7 +259,7 @@ fn an_unsuitable_host_is_refused() {
 
 #[test]
 fn invalid_options_are_refused() {
-    let fleet = Fleet::default().with_new(1);
+    let fleet = Fleet::default().with_new_hosts(1);
     fleet.assert_refused("--service web --port 8080 --probe healthz", "probe.path");
     fleet.assert_refused("--service web --port 7100", "service.web.port");
     fleet.assert_refused("--service 1web", "1web");
@@ -267,7 +267,7 @@ fn invalid_options_are_refused() {
 
 #[test]
 fn installed_programs_are_kept_whatever_the_processor() {
-    let mut fleet = Fleet::default().with_new(1);
+    let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.hosts[0].facts.processor = "aarch64".into();
     fleet.hosts[0].facts.version = Some("deployinatord 9.0.0".into());
     assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("hosts upgrade"));
@@ -287,7 +287,7 @@ fn new_host_copies_settings_of_named_services() {
     );
     let site = "people.bob.role = 'viewer'\nservice.web.run = false";
     fleet.hosts[0].facts.files.0.insert("50-site.toml".into(), site.into());
-    let fleet = fleet.with_new(1);
+    let fleet = fleet.with_new_hosts(1);
     for (options, expected) in [("--only --service worker", "worker"), ("--service worker", "web worker")] {
         let settings = fleet.plan(options).unwrap().remove(2).settings;
         assert_eq!(settings.services.keys().map(ServiceName::as_str).collect::<Vec<_>>().join(" "), expected);
@@ -305,7 +305,7 @@ fn new_host_copies_settings_of_named_services() {
 
 #[test]
 fn preexisting_account_warns() {
-    let mut fleet = Fleet::default().with_new(1);
+    let mut fleet = Fleet::default().with_new_hosts(1);
     fleet.hosts[0].facts.accounts.insert("backup".into(), 34);
     assert!(fleet.plan("--service backup").unwrap()[0].warnings[0].contains("existing account backup"));
     fleet.hosts[0].facts.own_accounts.push("backup".into());
@@ -313,8 +313,8 @@ fn preexisting_account_warns() {
 }
 
 #[test]
-fn a_new_host_names_its_services_if_the_others_differ() {
-    let mut fleet = Fleet::running(2).with_new(1);
+fn adding_host_warns_if_existing_services_differ() {
+    let mut fleet = Fleet::running(2).with_new_hosts(1);
     assert!(fleet.whole_plan("").unwrap().doubts.is_empty());
     fleet.file(0, "40-service-redis.toml").push_str("service.redis.user = 'redis'");
     let choice = fleet.whole_plan("").unwrap().doubts.concat();

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_rejoined_is_judged_by_its_current_node() {
+    fn rejoined_host_uses_reachability_of_current_node() {
         // For each node: whether it is the host's current node, and whether it responds.
         let is_reachable = |nodes: [(bool, bool); 2]| {
             let rows = by_host(nodes.map(|(is_current, answers)| (is_current, voter("a", answers))));

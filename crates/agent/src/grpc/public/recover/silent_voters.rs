@@ -115,17 +115,17 @@ fn rows(
 mod tests {
     use super::*;
 
-    fn at(ports: &[u16]) -> BTreeSet<SocketAddr> {
+    fn addresses(ports: &[u16]) -> BTreeSet<SocketAddr> {
         ports.iter().map(|port| SocketAddr::from(([127, 0, 0, 1], *port))).collect()
     }
 
     #[test]
-    fn every_possible_voter_that_is_silent_must_be_named() {
+    fn silent_set_includes_all_possible_voters() {
         let check = |members: &[u16], all: &[u16], responses: &[u16], expected: Option<&[u16]>| {
-            let all: Vec<SocketAddr> = at(all).into_iter().collect();
+            let all: Vec<SocketAddr> = addresses(all).into_iter().collect();
             assert_eq!(
-                silent(&at(members), &all, &at(responses)),
-                expected.map(at),
+                silent(&addresses(members), &all, &addresses(responses)),
+                expected.map(addresses),
                 "{members:?} {responses:?}"
             );
         };
@@ -148,7 +148,7 @@ mod tests {
         listed: &BTreeMap<SocketAddr, HostId>,
         responded: &[&str],
     ) -> Result<String, String> {
-        let found = rows(&"c1-x".parse().unwrap(), &at(silent), listed, &responded.iter().copied().collect());
+        let found = rows(&"c1-x".parse().unwrap(), &addresses(silent), listed, &responded.iter().copied().collect());
         let found = found.map_err(|status| status.message().to_owned())?;
         Ok(found.iter().map(|row| row.host.as_str()).collect::<Vec<_>>().join(" "))
     }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn host_that_responded_does_not_account_for_its_old_address() {
+    fn old_address_of_moved_host_is_still_checked() {
         let listed = |now: &[(u16, &str)]| {
             listed(names(&[(1, "a"), (2, "b")]), names(now), &["a"].into_iter().collect())
         };

@@ -173,28 +173,28 @@ mod tests {
     use super::*;
 
     /// A merge of two hosts, each of which may have three items held back.
-    struct Rig {
+    struct Fixture {
         order: Order,
         now: Instant,
     }
 
-    impl Rig {
+    impl Fixture {
         fn new() -> Self {
             Self { order: Order::new(2, 3, true), now: Instant::now() }
         }
 
         fn following() -> Self {
-            let mut rig = Self::new();
-            rig.current(0);
-            rig.current(1);
-            rig
+            let mut fixture = Self::new();
+            fixture.mark_current(0);
+            fixture.mark_current(1);
+            fixture
         }
 
         /// Returns the times of the lines that are sent as a result, as do the other methods.
         fn push(&mut self, source: usize, item: Item) -> Vec<u64> {
             let space = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
             self.order.push(Arrival { source, item, space }, self.now);
-            self.pass(Duration::ZERO)
+            self.advance(Duration::ZERO)
         }
 
         fn lines(&mut self, source: usize, times: &[u64]) -> Vec<u64> {
@@ -203,11 +203,11 @@ mod tests {
             self.push(source, Item::Lines(LogLines { lines, ..LogLines::default() }))
         }
 
-        fn current(&mut self, source: usize) -> Vec<u64> {
+        fn mark_current(&mut self, source: usize) -> Vec<u64> {
             self.push(source, Item::Host(LogHost { reached: true, current: true, ..LogHost::default() }))
         }
 
-        fn pass(&mut self, time: Duration) -> Vec<u64> {
+        fn advance(&mut self, time: Duration) -> Vec<u64> {
             self.order.waited(time);
             self.now += time;
             let lines = |item| if let Item::Lines(batch) = item { batch.lines } else { Vec::new() };
@@ -220,59 +220,59 @@ mod tests {
 
     #[test]
     fn merge_keeps_host_order_across_clock_steps() {
-        let mut rig = Rig::new();
-        assert!(rig.lines(0, &[1, 4, 7, 2]).is_empty());
-        assert_eq!(rig.lines(1, &[2, 3]), [1, 2, 3]);
-        assert_eq!(rig.lines(1, &[5, 8]), [4, 5, 7, 2]);
-        assert_eq!(rig.current(0), [8]);
+        let mut fixture = Fixture::new();
+        assert!(fixture.lines(0, &[1, 4, 7, 2]).is_empty());
+        assert_eq!(fixture.lines(1, &[2, 3]), [1, 2, 3]);
+        assert_eq!(fixture.lines(1, &[5, 8]), [4, 5, 7, 2]);
+        assert_eq!(fixture.mark_current(0), [8]);
     }
 
     #[test]
     fn unmerged_backlogs_are_sent_host_by_host() {
-        let mut rig = Rig { order: Order::new(2, 3, false), now: Instant::now() };
-        assert!(rig.lines(1, &[2, 3]).is_empty());
-        assert_eq!(rig.lines(0, &[1, 4]), [1, 4]);
-        assert_eq!(rig.lines(0, &[5]), [5]);
-        assert_eq!(rig.current(0), [2, 3]);
-        assert_eq!(rig.lines(0, &[6]), [6]);
+        let mut fixture = Fixture { order: Order::new(2, 3, false), now: Instant::now() };
+        assert!(fixture.lines(1, &[2, 3]).is_empty());
+        assert_eq!(fixture.lines(0, &[1, 4]), [1, 4]);
+        assert_eq!(fixture.lines(0, &[5]), [5]);
+        assert_eq!(fixture.mark_current(0), [2, 3]);
+        assert_eq!(fixture.lines(0, &[6]), [6]);
     }
 
     #[test]
     fn merge_waits_once_for_slow_host_and_skips_unreachable() {
-        let mut rig = Rig::new();
-        rig.lines(0, &[5]);
-        assert_eq!(rig.order.wait(rig.now), WAIT_BUDGET);
-        assert_eq!(rig.pass(WAIT_BUDGET), [5]);
-        assert_eq!(rig.lines(0, &[6]), [6]);
-        rig.lines(1, &[1]);
-        assert_eq!(rig.lines(0, &[7]), [1]);
-        assert_eq!(rig.order.wait(rig.now), WAIT_BUDGET_PER_ITEM);
-        assert_eq!(rig.push(1, Item::Host(LogHost::default())), [7]);
+        let mut fixture = Fixture::new();
+        fixture.lines(0, &[5]);
+        assert_eq!(fixture.order.wait(fixture.now), WAIT_BUDGET);
+        assert_eq!(fixture.advance(WAIT_BUDGET), [5]);
+        assert_eq!(fixture.lines(0, &[6]), [6]);
+        fixture.lines(1, &[1]);
+        assert_eq!(fixture.lines(0, &[7]), [1]);
+        assert_eq!(fixture.order.wait(fixture.now), WAIT_BUDGET_PER_ITEM);
+        assert_eq!(fixture.push(1, Item::Host(LogHost::default())), [7]);
     }
 
     #[test]
     fn an_older_line_overtakes_one_that_is_held_back() {
-        let mut rig = Rig::following();
-        rig.lines(0, &[20]);
-        assert!(rig.pass(HOLD / 2).is_empty());
-        rig.lines(1, &[10, 30]);
-        assert_eq!(rig.pass(HOLD / 2), [10, 20]);
-        assert_eq!(rig.pass(HOLD / 2), [30]);
+        let mut fixture = Fixture::following();
+        fixture.lines(0, &[20]);
+        assert!(fixture.advance(HOLD / 2).is_empty());
+        fixture.lines(1, &[10, 30]);
+        assert_eq!(fixture.advance(HOLD / 2), [10, 20]);
+        assert_eq!(fixture.advance(HOLD / 2), [30]);
     }
 
     #[test]
     fn a_new_host_with_a_clock_far_ahead_is_not_starved() {
-        let mut rig = Rig::following();
-        rig.lines(2, &[u64::MAX]);
-        rig.pass(HOLD / 2);
-        rig.lines(0, &[1]);
-        assert_eq!(rig.pass(HOLD / 2), [1, u64::MAX]);
+        let mut fixture = Fixture::following();
+        fixture.lines(2, &[u64::MAX]);
+        fixture.advance(HOLD / 2);
+        fixture.lines(0, &[1]);
+        assert_eq!(fixture.advance(HOLD / 2), [1, u64::MAX]);
     }
 
     #[test]
-    fn a_chatty_host_is_not_slowed_down_by_holding() {
-        let mut rig = Rig::following();
-        let sent: Vec<u64> = (1..=6).flat_map(|time| rig.lines(0, &[time])).collect();
+    fn full_buffer_releases_lines_early() {
+        let mut fixture = Fixture::following();
+        let sent: Vec<u64> = (1..=6).flat_map(|time| fixture.lines(0, &[time])).collect();
         assert_eq!(sent, [1, 2, 3]);
     }
 }

@@ -43,7 +43,7 @@ impl Project {
 }
 
 #[tokio::test]
-async fn an_edit_is_marked() {
+async fn edited_file_marks_revision_dirty() {
     let project = Project::new().await;
     assert_eq!(project.revision(".").await.unwrap(), "HEAD");
     fs::write(project.path().join("bin/serve"), "edited").unwrap();
@@ -51,7 +51,7 @@ async fn an_edit_is_marked() {
 }
 
 #[tokio::test]
-async fn a_new_file_is_marked_if_shipped() {
+async fn new_file_marks_revision_dirty_unless_excluded() {
     let project = Project::new().await;
     project.write("debug.log");
     project.write("dist/app.js");
@@ -61,7 +61,7 @@ async fn a_new_file_is_marked_if_shipped() {
 }
 
 #[tokio::test]
-async fn only_a_current_build_has_the_commit() {
+async fn stale_build_has_no_revision() {
     let project = Project::new().await;
     let built = project.write("dist/app");
     for source in ["dist", "dist/app"] {

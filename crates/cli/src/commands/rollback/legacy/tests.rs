@@ -4,10 +4,10 @@ use super::*;
 
 /// Builds a history of completed rollouts, oldest first. `a` is a push, `<a` a rollback, `!a` a rollback sent as a push,
 /// and `?a` an ordinary push whose reason resembles that of a rollback.
-fn history(words: &str) -> HistoryResponse {
+fn history(script: &str) -> HistoryResponse {
     let word = RolloutWord::Ended.into();
     let outcome = Outcome::Completed.into();
-    let over = v1::RolloutPhase { word, outcome, ..Default::default() };
+    let completed_phase = v1::RolloutPhase { word, outcome, ..Default::default() };
     let rollout = |(at, word): (usize, &str)| {
         let name = word.trim_start_matches(['<', '!', '?']);
         let reason = match word.chars().next() {
@@ -28,11 +28,11 @@ fn history(words: &str) -> HistoryResponse {
             }),
             kind: kind.into(),
             by: Some(Operator::new("ann", reason).into()),
-            phase: Some(over.clone()),
+            phase: Some(completed_phase.clone()),
             ..Rollout::default()
         }
     };
-    let mut rollouts: Vec<Rollout> = words.split_whitespace().enumerate().map(rollout).collect();
+    let mut rollouts: Vec<Rollout> = script.split_whitespace().enumerate().map(rollout).collect();
     rollouts.reverse();
     HistoryResponse { rollouts, ..HistoryResponse::default() }
 }
@@ -65,8 +65,8 @@ fn summary(planned: Result<(RevertPlan, bool), String>) -> String {
     )
 }
 
-fn target_of(words: &str, to: Option<&str>) -> Result<(Option<String>, bool), String> {
-    planned(ServiceStatus::default(), history(words), None, to)
+fn target_of(script: &str, to: Option<&str>) -> Result<(Option<String>, bool), String> {
+    planned(ServiceStatus::default(), history(script), None, to)
         .map(|(plan, is_default)| (plan.to.map(|to| to.id), is_default))
 }
 
@@ -78,11 +78,7 @@ fn target_skips_rolled_back_releases() {
     assert_eq!(target_of("r1 r2 r3 !r2", None), to("r1", false));
     assert_eq!(target_of("r1 r2 r3 <r2 r4", None), to("r2", true));
     assert_eq!(target_of("r1 r2 r3 <r2 r4 <r2", None), to("r1", false));
-    assert_eq!(
-        target_of("r1 r2 r1", None),
-        to("r2", true),
-        "the latest push wins, even of an older release"
-    );
+    assert_eq!(target_of("r1 r2 r1", None), to("r2", true), "the latest push wins, even of an older release");
 }
 
 #[test]
@@ -136,7 +132,7 @@ fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> St
 
 #[test]
 fn rollback_skips_held_push_only_if_unapplied() {
-    let is_default = |gate: Option<&str>, waves, running| {
+    let action = |gate: Option<&str>, waves, running| {
         let active = Rollout {
             id: 9,
             service: "web".into(),
@@ -159,19 +155,19 @@ fn rollback_skips_held_push_only_if_unapplied() {
         };
         summary(planned(now, history("r1 r2"), None, None))
     };
-    assert_eq!(is_default(Some("night"), 0, "r2"), "roll back r1");
-    assert_eq!(is_default(Some("alarm_watch"), 0, "r2"), "abort r2");
-    assert_eq!(is_default(None, 0, "r2"), "abort r2");
-    assert_eq!(is_default(Some("night"), 1, "r2"), "abort r2");
-    assert_eq!(is_default(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
+    assert_eq!(action(Some("night"), 0, "r2"), "roll back r1");
+    assert_eq!(action(Some("alarm_watch"), 0, "r2"), "abort r2");
+    assert_eq!(action(None, 0, "r2"), "abort r2");
+    assert_eq!(action(Some("night"), 1, "r2"), "abort r2");
+    assert_eq!(action(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
 }
 
 #[test]
-fn from_leaves_only_the_release_that_it_names() {
+fn from_rolls_back_only_the_given_release() {
     use RolloutKind::{Push, Restart, Rollback};
     assert_eq!(plan_from("r2", "r2 r2", None), "roll back r1");
     assert_eq!(plan_from("r1", "r2 r2", None), "nothing no release");
-    assert_eq!(plan_from("r3", "r3 r2", None), "roll back r2", "a mixed fleet has not left it");
+    assert_eq!(plan_from("r3", "r3 r2", None), "roll back r2", "one host still runs r3");
     assert_eq!(plan_from("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
     assert_eq!(plan_from("r2", "r3 r3", Some((Push, "r3"))), "join r3");
     assert_eq!(plan_from("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
@@ -182,23 +178,23 @@ fn from_leaves_only_the_release_that_it_names() {
 }
 
 /// Releases whose name begins with `m` have migrated.
-fn crosses(words: &str, target: &str) -> String {
+fn crossed_migrations(script: &str, target: &str) -> String {
     let state = Some(v1::MigrationState::from(MigrationState::Succeeded));
-    let migrations = words
+    let migrations = script
         .split(' ')
         .filter(|id| id.starts_with('m'))
         .map(|id| v1::Migration { release: id.into(), host: None, state: state.clone() })
         .collect();
     let (plan, _) =
-        planned(ServiceStatus { migrations, ..Default::default() }, history(words), None, Some(target))
+        planned(ServiceStatus { migrations, ..Default::default() }, history(script), None, Some(target))
             .unwrap();
     plan.migrations.into_iter().map(|crossed| crossed.release).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn each_migration_since_the_first_push_of_the_target_is_named() {
-    assert_eq!(crosses("m1 m2 r3 m4", "m1"), "m2 m4");
-    assert_eq!(crosses("m1 m2 r3", "m2"), "");
-    assert_eq!(crosses("r1 m2 <r1 r3", "r1"), "m2", "an earlier roll back has not undone it");
-    assert_eq!(crosses("m2 <r1 r3", "r1"), "m2", "the target's first push is older than the history");
+fn plan_lists_migrations_since_target_was_pushed() {
+    assert_eq!(crossed_migrations("m1 m2 r3 m4", "m1"), "m2 m4");
+    assert_eq!(crossed_migrations("m1 m2 r3", "m2"), "");
+    assert_eq!(crossed_migrations("r1 m2 <r1 r3", "r1"), "m2", "an earlier roll back has not undone it");
+    assert_eq!(crossed_migrations("m2 <r1 r3", "r1"), "m2", "the target's first push is older than the history");
 }

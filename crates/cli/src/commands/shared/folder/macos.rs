@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_chooses_the_commands() {
+    fn manifest_selects_which_commands_are_checked() {
         for (keys, expected) in [
             ("[service.web]\ncommand = ['./app', 'serve']", Some("./app")),
             ("[service.web]\ncommand = ['app']", Some("app")),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn only_files_that_the_hosts_get_are_refused() {
+    fn excluded_and_external_files_are_not_checked() {
         let root = release(&[("bin/app", THIN)]);
         let outside = release(&[("sh", THIN)]);
         symlink(outside.path().join("sh"), root.path().join("bin/serve")).unwrap();
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn libraries_without_a_linux_build_are_named() {
+    fn libraries_without_linux_build_are_reported() {
         let root = release(&[
             ("bcrypt/prebuilds/darwin-x64+arm64/bcrypt.node", FAT),
             ("bcrypt/prebuilds/linux-x64/bcrypt.glibc.node", ELF),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_of_macos_is_named() {
+    fn macos_metadata_files_are_reported() {
         let root =
             release(&[(".DS_Store", b""), ("db/._1.sql", b"\0\x05\x16\x07\0\x02"), ("._own", b"text")]);
         let warning = Folder::unpacked(root.path()).warnings(None).concat();

@@ -24,7 +24,7 @@ fn files(folder: &Folder) -> String {
 }
 
 #[test]
-fn only_our_rules_exclude_files() {
+fn only_deployinatorignore_and_options_exclude_files() {
     let names = [".env", "a.log", "keep.log", "log/x", "src/log", "src/tmp/x", "tmp/x"];
     let mut all = names.map(|name| (name, "")).to_vec();
     all.extend([(".gitignore", "*"), (".ignore", "*"), (".deployinator-scratch-a1/x", "")]);
@@ -53,7 +53,7 @@ fn an_unusable_ignore_file_is_an_error() {
 }
 
 #[test]
-fn credentials_are_named_unless_they_are_excluded_or_wanted() {
+fn credentials_warn_unless_a_pattern_lists_them() {
     let root = folder(&[
         (".env", ""),
         (".env.example", ""),
@@ -92,7 +92,7 @@ fn files_that_appear_or_change_are_reported() {
 }
 
 #[test]
-fn patterns_that_would_silently_miss_are_reported() {
+fn ineffective_patterns_are_reported() {
     let root = folder(&[("conf/.deployinatorignore", ".env"), ("conf/.env", ""), ("a", ""), ("{a,b}", "")]);
     let path = root.path().canonicalize().unwrap();
     let refusal = Folder::open(&path, &[format!("{}/conf/.env", path.display())]).err().unwrap();

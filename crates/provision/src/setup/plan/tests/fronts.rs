@@ -43,7 +43,7 @@ fn fourth_front_must_replace_another() {
 }
 
 #[test]
-fn dropped_front_leaves_site_and_balancer() {
+fn removed_front_is_deleted_from_site_and_balancer() {
     let mut fleet = fleet_with_fronts("h1,h2");
     fleet.apply_with("--service web --no-front h1");
     assert!(fleet.hosts[0].facts.caddy.files.is_empty());

@@ -6,7 +6,7 @@ use crate::{firewall::Firewall, setup::firewalls::commands};
 
 /// Hosts that SSH reaches by IPv6.
 fn dual_stack(hosts: usize) -> Fleet {
-    let mut fleet = Fleet::default().with_new(hosts);
+    let mut fleet = Fleet::default().with_new_hosts(hosts);
     for (index, host) in fleet.hosts.iter_mut().enumerate() {
         let number = index + 1;
         let addresses = [
@@ -34,7 +34,7 @@ fn addresses(fleet: &Fleet, host: usize) -> [String; 2] {
 }
 
 #[test]
-fn a_new_fleet_prefers_ipv4_and_still_accepts_this_machine() {
+fn new_fleet_advertises_ipv4_and_listens_dual_stack() {
     let mut fleet = dual_stack(2);
     fleet.findings.routes.insert("h1".parse().unwrap(), Route::SshAddress);
     assert_eq!(addresses(&fleet, 0), ["10.0.0.1:7100", "[::]:7100"]);
@@ -62,8 +62,8 @@ fn ipv6_stays_if_ipv4_cannot_work() {
 }
 
 #[test]
-fn only_a_new_agent_listens_beyond_its_private_address() {
-    let mut fleet = Fleet::running(1).with_new(1);
+fn only_new_agent_listens_on_all_addresses() {
+    let mut fleet = Fleet::running(1).with_new_hosts(1);
     fleet.hosts[1].requested_address = Some([10, 88, 0, 2].into());
     assert_eq!(addresses(&fleet, 1), ["10.88.0.2:7100", "10.88.0.2:7100"]);
     fleet.findings.routes = fleet.hosts.iter().map(|host| (host.name(), Route::SshAddress)).collect();
@@ -73,7 +73,7 @@ fn only_a_new_agent_listens_beyond_its_private_address() {
 
 #[test]
 fn service_ports_are_opened_only_to_the_front_host() {
-    let fleet = with_ufw(with_caddy(Fleet::default().with_new(2), "2.6.2"), "");
+    let fleet = with_ufw(with_caddy(Fleet::default().with_new_hosts(2), "2.6.2"), "");
     let plans = fleet.plan(SHOP).unwrap();
     assert_eq!(commands(&plans[0]), ["ufw allow 80,443,7100/tcp"]);
     assert_eq!(
@@ -83,16 +83,16 @@ fn service_ports_are_opened_only_to_the_front_host() {
 }
 
 #[test]
-fn a_limit_of_the_agent_port_is_kept() {
+fn source_restriction_on_agent_port_is_kept() {
     let rules = "7100/tcp ALLOW IN 198.51.100.7\n7100/tcp ALLOW IN 10.0.0.2";
-    let plans = with_ufw(Fleet::running(2).with_new(1), rules).plan("").unwrap();
+    let plans = with_ufw(Fleet::running(2).with_new_hosts(1), rules).plan("").unwrap();
     assert_eq!(commands(&plans[0]), ["ufw allow proto tcp from 10.0.0.3 to any port 7100"]);
 }
 
 #[test]
 fn public_service_port_warns() {
     let warnings = |rules| {
-        let mut fleet = with_ufw(with_caddy(Fleet::default().with_new(1), "2.6.2"), rules);
+        let mut fleet = with_ufw(with_caddy(Fleet::default().with_new_hosts(1), "2.6.2"), rules);
         fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
         fleet.plan(SHOP).unwrap()[0].warnings.concat()
     };
@@ -102,7 +102,7 @@ fn public_service_port_warns() {
 
 #[test]
 fn a_rule_that_denies_a_port_is_never_overridden() {
-    let plan = &with_ufw(Fleet::default().with_new(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
+    let plan = &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
     assert!(plan.openings.is_empty());
     assert_eq!(plan.forbidden_ports, [7100].into());
 }
@@ -118,8 +118,8 @@ fn with_eth1(mut fleet: Fleet) -> Fleet {
 }
 
 #[test]
-fn a_rule_for_the_private_interface_admits_no_visitors() {
-    let fleet = with_eth1(with_caddy(Fleet::default().with_new(1), "2.6.2"));
+fn private_interface_rule_does_not_open_web_ports() {
+    let fleet = with_eth1(with_caddy(Fleet::default().with_new_hosts(1), "2.6.2"));
     let plan = &with_ufw(fleet, "Anywhere on eth1 ALLOW IN Anywhere").plan(SHOP).unwrap()[0];
     assert_eq!(commands(plan), ["ufw allow 80,443/tcp"]);
     assert_eq!(plan.warnings, [""; 0]);
@@ -127,8 +127,8 @@ fn a_rule_for_the_private_interface_admits_no_visitors() {
 
 #[test]
 fn host_outside_private_network_warns() {
-    let mut fleet = with_eth1(Fleet::default().with_new(1));
+    let mut fleet = with_eth1(Fleet::default().with_new_hosts(1));
     fleet.apply();
-    let doubts = with_eth1(fleet.with_new(1)).whole_plan("").unwrap().doubts;
+    let doubts = with_eth1(fleet.with_new_hosts(1)).whole_plan("").unwrap().doubts;
     assert!(doubts.concat().contains("add `--address 192.168.0.2`"), "{doubts:?}");
 }

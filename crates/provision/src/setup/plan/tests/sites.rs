@@ -31,8 +31,8 @@ fn site(fleet: &Fleet) -> &str {
 }
 
 #[test]
-fn site_follows_the_hosts_and_a_repeated_run_reloads_nothing() {
-    let mut fleet = serving(2, "2.6.2").with_new(1);
+fn site_tracks_hosts_and_rerun_skips_reload() {
+    let mut fleet = serving(2, "2.6.2").with_new_hosts(1);
     assert!(site(&fleet).contains("reverse_proxy 10.0.0.1:8080 10.0.0.2:8080 {"));
     fleet.apply_with("");
     assert!(site(&fleet).contains("10.0.0.2:8080 10.0.0.3:8080 {") && !site(&fleet).contains("health_fails"));
@@ -80,7 +80,7 @@ fn former_port_stays_in_the_site_while_a_process_listens_on_it() {
 
 #[test]
 fn the_port_and_the_instances_of_the_release_are_used() {
-    let mut fleet = with_caddy(Fleet::default().with_new(2), "2.9.0");
+    let mut fleet = with_caddy(Fleet::default().with_new_hosts(2), "2.9.0");
     fleet.apply_with("--service web");
     fleet.assert_refused("--service web --domain shop.example.com", "needs the port of web");
     let settings = [("port", "3000"), ("instances", "2")]
@@ -123,7 +123,7 @@ fn second_front_copies_page_and_no_domain_removes_both() {
 }
 
 #[test]
-fn the_ca_is_kept_until_another_is_named() {
+fn acme_directory_is_kept_until_overridden() {
     let mut fleet = serving(2, "2.9.0");
     for (options, is_private) in
         [("--acme-directory https://ca/dir", true), ("", true), ("--acme-directory default", false)]
@@ -134,7 +134,7 @@ fn the_ca_is_kept_until_another_is_named() {
 }
 
 #[test]
-fn a_site_of_the_user_in_our_folder_outlives_ours() {
+fn removing_domain_keeps_user_defined_sites() {
     let mut fleet = serving(2, "2.9.0");
     assert!(fleet.hosts[0].facts.caddy.is_ours());
     fleet.hosts[0].facts.caddy.files.insert("blog.caddy".into(), "blog.example.com {\n}".into());
@@ -183,7 +183,7 @@ fn an_unsuitable_front_is_refused() {
 
 #[test]
 fn open_admin_endpoint_and_public_addresses_warn() {
-    let mut fleet = with_caddy(Fleet::default().with_new(2), "2.6.2");
+    let mut fleet = with_caddy(Fleet::default().with_new_hosts(2), "2.6.2");
     assert!(fleet.whole_plan(SHOP).unwrap().fronts[0].warnings.is_empty());
     fleet.hosts[0].facts.caddy.caddyfile = Some(":80 {\n}".into());
     fleet.hosts[1].facts.ssh_address = Some([203, 0, 113, 2].into());
@@ -208,7 +208,7 @@ fn new_service_with_a_domain_leaves_the_probe_to_the_release() {
 
 #[test]
 fn public_front_host_warns() {
-    let mut fleet = with_caddy(Fleet::default().with_new(1), "2.6.2");
+    let mut fleet = with_caddy(Fleet::default().with_new_hosts(1), "2.6.2");
     fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
     assert!(fleet.plan(SHOP).unwrap()[0].warnings[0].contains("bypass Caddy"));
 }
@@ -221,8 +221,8 @@ fn a_domain_of_another_service_is_refused() {
 }
 
 #[test]
-fn a_new_site_and_a_new_worker_are_fast() {
-    let mut fleet = with_caddy(Fleet::default().with_new(3), "2.6.2");
+fn new_services_default_to_fast_rollouts() {
+    let mut fleet = with_caddy(Fleet::default().with_new_hosts(3), "2.6.2");
     let plan = fleet.whole_plan(SHOP).unwrap();
     assert!(plan.hosts.iter().all(|host| web(host).beside == Some(8180) && web(host).beside_fallback));
     assert_eq!(plan.fast, ["web".parse().unwrap()].into());
@@ -234,7 +234,7 @@ fn a_new_site_and_a_new_worker_are_fast() {
 }
 
 #[test]
-fn an_existing_site_keeps_its_settings_until_asked() {
+fn existing_site_needs_fast_option_to_switch() {
     let mut fleet = serving(2, "2.9.0");
     for host in 0..2 {
         fleet.edit(host, HTTPS_FILE, r#""200ms", fall = 1, rise = 1"#, r#""2s", fall = 2, rise = 2"#);
