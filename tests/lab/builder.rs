@@ -29,7 +29,7 @@ impl Builder {
     /// Creates a builder with an empty store and a new key.
     pub(crate) fn new(dir: &Path) -> Result<Self> {
         let dir = dir.join("builder");
-        fs::create_dir_all(dir.join("nix/store")).context("make the builder's store")?;
+        fs::create_dir_all(dir.join("nix/store")).context("create the builder's store")?;
         let programs = Programs::find()?;
         let mut builder = Self { dir, service: programs.service, public_key: String::new() };
         let secret = builder.dir.join("secret.key");

@@ -6,7 +6,7 @@ use std::{
     path::{Component, Path, PathBuf},
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    task::{Context as Waker, Poll},
+    task::{Context as TaskContext, Poll},
 };
 
 use anyhow::{Context, Result};
@@ -42,9 +42,9 @@ pub(crate) struct Cache {
 impl Cache {
     /// Serves `folder`.
     pub(crate) async fn start(folder: &Path, address: SocketAddr) -> Result<Self> {
-        std::fs::create_dir_all(folder).context("make the cache's folder")?;
+        std::fs::create_dir_all(folder).context("create the cache's folder")?;
         let listener = TcpListener::bind(address).await.context("listen as a binary cache")?;
-        let url = format!("http://{}", listener.local_addr().context("its address")?);
+        let url = format!("http://{}", listener.local_addr().context("read the local address")?);
         let mode = Arc::new(Mutex::new(Mode::Normal));
         let folder = folder.to_owned();
         let shared = mode.clone();
@@ -95,7 +95,7 @@ impl Body for File {
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
-        _: &mut Waker<'_>,
+        _: &mut TaskContext<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.bytes.take() {
             Some(bytes) => Poll::Ready(Some(Ok(Frame::data(bytes)))),
@@ -105,8 +105,8 @@ impl Body for File {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let here = self.bytes.as_ref().map_or(0, Bytes::len) as u64;
-        SizeHint::with_exact(here + self.held_back)
+        let available = self.bytes.as_ref().map_or(0, Bytes::len) as u64;
+        SizeHint::with_exact(available + self.held_back)
     }
 }
 
@@ -116,7 +116,7 @@ async fn respond(
     request: Request<Incoming>,
 ) -> Result<Response<File>, Infallible> {
     let path = request.uri().path().trim_start_matches('/');
-    let half = {
+    let stalls = {
         let mut mode = mode.lock().unwrap_or_else(PoisonError::into_inner);
         let archive = path.starts_with("nar/");
         match *mode {
@@ -132,9 +132,9 @@ async fn respond(
             Mode::Hanging => None,
         }
     };
-    let Some(half) = half else { return std::future::pending().await };
-    let plain = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
-    if plain && request.method() == Method::PUT {
+    let Some(stalls) = stalls else { return std::future::pending().await };
+    let is_safe_path = Path::new(path).components().all(|part| matches!(part, Component::Normal(_)));
+    if is_safe_path && request.method() == Method::PUT {
         let file = folder.join(path);
         let status = match write(&file, request.into_body()).await {
             Ok(()) => StatusCode::CREATED,
@@ -144,10 +144,10 @@ async fn respond(
         *response.status_mut() = status;
         return Ok(response);
     }
-    let found = if plain { tokio::fs::read(folder.join(path)).await.ok() } else { None };
+    let found = if is_safe_path { tokio::fs::read(folder.join(path)).await.ok() } else { None };
     let status = if found.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
     let mut bytes = Bytes::from(found.unwrap_or_default());
-    let kept = if half { bytes.split_off(bytes.len() / 2) } else { Bytes::new() };
+    let kept = if stalls { bytes.split_off(bytes.len() / 2) } else { Bytes::new() };
     let mut response = Response::new(File { bytes: Some(bytes), held_back: kept.len() as u64 });
     *response.status_mut() = status;
     Ok(response)
@@ -157,7 +157,7 @@ async fn respond(
 async fn write(file: &Path, body: Incoming) -> Result<()> {
     let bytes = body.collect().await.context("read a file")?.to_bytes();
     let part = file.with_extension("part");
-    tokio::fs::create_dir_all(file.parent().context("a folder")?).await?;
+    tokio::fs::create_dir_all(file.parent().context("missing parent directory")?).await?;
     tokio::fs::write(&part, bytes).await?;
     tokio::fs::rename(&part, file).await.context("write a file")
 }

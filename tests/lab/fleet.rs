@@ -34,9 +34,9 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(150);
 /// Behind an NLB agents drain for its lag and this much more, instead of two minutes. Long requests end within it.
 const NLB_DRAIN_MARGIN: Duration = Duration::from_secs(10);
 /// The agents' port.
-pub(crate) const AGENT: u16 = 7100;
+pub(crate) const AGENT_PORT: u16 = 7100;
 /// The balancer's port for the first service. Further services use the following ports.
-const FRONT: u16 = 80;
+const FRONT_PORT: u16 = 80;
 /// The name of a lab's first service, and of its group.
 pub(crate) const WEB: &str = "web";
 /// The IAM user who runs the CLI.
@@ -77,7 +77,7 @@ impl Lab {
     pub(crate) async fn new(layout: Layout) -> Result<Self> {
         let net = Net::new()?;
         let dir =
-            tempfile::Builder::new().prefix("deployinator-lab-").tempdir().context("make a directory")?;
+            tempfile::Builder::new().prefix("deployinator-lab-").tempdir().context("create a directory")?;
         let at = |port| SocketAddr::from((LAB_ADDRESS, port));
         let options = Options {
             api: at(4566),
@@ -91,12 +91,12 @@ impl Lab {
         cloud.make_balancer(&front).await?;
         let mut fronts = BTreeMap::new();
         let mut arns = BTreeMap::new();
-        for (port, service) in (FRONT..).zip(&layout.services) {
+        for (port, service) in (FRONT_PORT..).zip(&layout.services) {
             let Some(group) = &service.group else { continue };
-            let created = cloud.put_group(service.name, group).await.context("make a target group")?;
+            let created = cloud.put_group(service.name, group).await.context("create a target group")?;
             arns.insert(service.name, created.arn);
             let listener = NewListener { address: at(port), group: service.name.to_owned() };
-            let created = cloud.listen("front", &listener).await.context("make a listener")?;
+            let created = cloud.listen("front", &listener).await.context("create a listener")?;
             fronts.insert(service.name.to_owned(), created.address);
         }
         let access_key = cloud.make_key(&NewKey::user(ENGINEER)).await.context("create an access key")?;
@@ -180,7 +180,7 @@ impl Lab {
 
     /// Switches a host on, and starts its agent.
     pub(crate) fn boot(&mut self, host: usize) -> Result<()> {
-        self.hosts[host].switch_on()?;
+        self.hosts[host].power_on()?;
         self.start_agent(host)
     }
 
@@ -213,7 +213,7 @@ impl Lab {
 
     /// A CLI command that knows the addresses of all agents.
     pub(crate) fn cli(&self, arguments: &[&str]) -> Command {
-        let agents: Vec<String> = self.hosts.iter().map(|host| format!("{}:{AGENT}", host.address)).collect();
+        let agents: Vec<String> = self.hosts.iter().map(|host| format!("{}:{AGENT_PORT}", host.address)).collect();
         let mut command = Command::new(&self.programs.cli);
         command.args(arguments).env("DEPLOYINATOR_AGENTS", agents.join(",")).stdin(Stdio::null());
         // The user has AWS credentials and no other configuration.
@@ -236,8 +236,8 @@ impl Lab {
 
     /// Runs the CLI to completion.
     pub(crate) async fn run_cli(&self, arguments: &[&str]) -> Result<Output> {
-        let ended = timeout(Duration::from_secs(300), self.cli(arguments).output()).await;
-        ended
+        let result = timeout(Duration::from_secs(300), self.cli(arguments).output()).await;
+        result
             .with_context(|| format!("deployinator {} timed out", arguments.join(" ")))?
             .context("run the CLI")
     }
@@ -266,7 +266,7 @@ impl Lab {
     pub(crate) fn policy(&self, text: &str) -> Result<PathBuf> {
         // Use a unique file, because two services may be pushed at once.
         let file = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile_in(self.dir.path());
-        let (_, path) = file.context("make a policy")?.keep().context("keep a policy")?;
+        let (_, path) = file.context("create a policy")?.keep().context("keep a policy")?;
         fs::write(&path, text).context("write a policy")?;
         Ok(path)
     }

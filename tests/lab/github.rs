@@ -39,8 +39,8 @@ impl GitHub {
                 let job = job.clone();
                 let shared_taken = shared_taken.clone();
                 let respond = service_fn(move |request| {
-                    let respond = respond(&request, &job, &shared_taken);
-                    async { Ok::<_, Infallible>(respond) }
+                    let response = respond(&request, &job, &shared_taken);
+                    async { Ok::<_, Infallible>(response) }
                 });
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), respond));
             }

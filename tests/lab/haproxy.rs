@@ -57,9 +57,9 @@ impl Haproxy {
     /// connections, and sends new ones to a deregistered target for that long, whatever the API reports.
     pub(crate) async fn start(cloud: Control, group: &str, lag: Option<Duration>) -> Result<Self> {
         let free = TcpListener::bind((LAB_ADDRESS, 0)).await.context("find a port for HAProxy")?;
-        let front = free.local_addr().context("its address")?;
+        let front = free.local_addr().context("read the local address")?;
         drop(free);
-        let dir = tempfile::tempdir().context("make a directory for HAProxy")?;
+        let dir = tempfile::tempdir().context("create a directory for HAProxy")?;
         let file = dir.path().join("haproxy.cfg");
         let socket = dir.path().join("socket");
         fs::write(&file, configuration(&socket, front, lag.is_some())).context("configure HAProxy")?;
@@ -72,7 +72,7 @@ impl Haproxy {
         let mut targets = TargetSync { cloud, group, socket, applied, lag, left };
         let deadline = Instant::now() + START_TIMEOUT;
         while let Err(error) = targets.sync().await {
-            ensure!(Instant::now() < deadline, "HAProxy does not come up: {error:#}");
+            ensure!(Instant::now() < deadline, "HAProxy failed to start: {error:#}");
             sleep(LAG).await;
         }
         let sync_task = tokio::spawn(async move {

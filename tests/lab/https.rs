@@ -1,4 +1,4 @@
-//! The outside world of a site: DNS, an ACME server (pebble), a package repository with Caddy, and visitors.
+//! The outside world of a site: DNS, an ACME server (pebble), a package repository with Caddy, and clients.
 
 use std::{
     env, fs,
@@ -22,7 +22,7 @@ use crate::{net, workstation::Workstation};
 
 pub(crate) const DOMAIN: &str = "shop.example.com";
 /// A domain that points to no host.
-pub(crate) const MISDIRECTED_DOMAIN: &str = "astray.example.com";
+pub(crate) const MISDIRECTED_DOMAIN: &str = "misdirected.example.com";
 pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --acme-root pebble.crt";
 /// In the user's home. It verifies the certificates that pebble issues.
 pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
@@ -79,7 +79,7 @@ impl Internet {
 
         let repository = user.shared().join("repository");
         let packages =
-            env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this by `cargo lab`")?;
+            env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this with `cargo lab`")?;
         net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
         for host in 0..user.hosts.len() {
             // A Debian 13 host has its own packages.
@@ -132,11 +132,11 @@ impl Internet {
         request(&self.root.display().to_string(), url, POST)
     }
 
-    /// Starts two visitors with short requests, and two with slow ones. One of each sends POSTs.
-    pub(crate) fn visitors(&self) -> Visitors {
+    /// Starts two clients with short requests, and two with slow ones. One of each sends POSTs.
+    pub(crate) fn start_load(&self) -> SiteLoad {
         let results = Arc::new(Mutex::new(Vec::new()));
         let stop = Arc::new(AtomicBool::new(false));
-        let visit = |(path, options): (&str, &'static [&str])| {
+        let spawn_client = |(path, options): (&str, &'static [&str])| {
             let results = results.clone();
             let stop = stop.clone();
             let root = self.root.display().to_string();
@@ -144,13 +144,13 @@ impl Internet {
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     let result = request(&root, &url, options).map_err(|error| error.to_string());
-                    results.lock().expect("no panic under this lock").push(result);
+                    results.lock().expect("lock poisoned").push(result);
                     thread::sleep(THINK_TIME);
                 }
             })
         };
-        Visitors {
-            threads: [("/", &[][..]), ("/", POST), ("/slow", &[]), ("/slow", POST)].map(visit).into(),
+        SiteLoad {
+            threads: [("/", &[][..]), ("/", POST), ("/slow", &[]), ("/slow", POST)].map(spawn_client).into(),
             results,
             stop,
         }
@@ -182,17 +182,17 @@ fn request(root: &str, url: &str, options: &[&str]) -> Result<String> {
     net::run(&[&curl, options].concat())
 }
 
-pub(crate) struct Visitors {
+pub(crate) struct SiteLoad {
     threads: Vec<JoinHandle<()>>,
     results: Arc<Mutex<Vec<Result<String, String>>>>,
     stop: Arc<AtomicBool>,
 }
 
-impl Visitors {
-    /// Checks the requests since the last call. Each of Caddy's `reloads` may drop the connection of each visitor.
+impl SiteLoad {
+    /// Checks the requests since the last call. Each of Caddy's `reloads` may drop the connection of each client.
     pub(crate) fn check(&self, step: &str, reloads: usize) -> Result<()> {
-        let results = std::mem::take(&mut *self.results.lock().expect("no panic under this lock"));
-        let errors: Vec<_> = results.iter().flatten().filter(|answer| !answer.ends_with(" 200")).collect();
+        let results = std::mem::take(&mut *self.results.lock().expect("lock poisoned"));
+        let errors: Vec<_> = results.iter().flatten().filter(|response| !response.ends_with(" 200")).collect();
         let dropped: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
         println!(
             "figures: {step}: {} requests, {} errors, {} dropped",
@@ -209,7 +209,7 @@ impl Visitors {
     }
 }
 
-impl Drop for Visitors {
+impl Drop for SiteLoad {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| drop(thread.join()));

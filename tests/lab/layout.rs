@@ -4,10 +4,10 @@ use std::{collections::BTreeMap, fmt::Write as _, ops::RangeInclusive, path::Pat
 
 use fakeaws::{BalancerKind, GroupOptions, Settings};
 
-use crate::fleet::{AGENT, ENGINEER, TAG, WEB};
+use crate::fleet::{AGENT_PORT, ENGINEER, TAG, WEB};
 
 /// Where a lab's first service listens.
-pub(crate) const SERVICE: u16 = 8100;
+pub(crate) const SERVICE_PORT: u16 = 8100;
 
 /// A service that all hosts declare.
 #[derive(Debug, Clone)]
@@ -65,7 +65,7 @@ impl Default for Layout {
     fn default() -> Self {
         Self {
             hosts: 5,
-            services: vec![ServiceConfig::behind(WEB, SERVICE, instances())],
+            services: vec![ServiceConfig::behind(WEB, SERVICE_PORT, instances())],
             store: Store::Nix,
             cloud: Settings::default(),
             kind: BalancerKind::Application,
@@ -94,7 +94,7 @@ impl Layout {
         let account = &self.cloud.account;
         let mut text = format!(
             r#"[agent]
-listen = "0.0.0.0:{AGENT}"
+listen = "0.0.0.0:{AGENT_PORT}"
 
 [cluster]
 name = "lab"
@@ -143,5 +143,5 @@ poll = "5s"
 /// A group whose targets are its instances.
 pub(crate) fn instances() -> GroupOptions {
     // The delay exceeds the longest request, because an ALB cuts off requests that outlast it.
-    GroupOptions { port: SERVICE, deregistration_delay: Duration::from_secs(4), ..GroupOptions::default() }
+    GroupOptions { port: SERVICE_PORT, deregistration_delay: Duration::from_secs(4), ..GroupOptions::default() }
 }

@@ -54,31 +54,28 @@ pub(crate) struct Machine {
     /// Its disk.
     pub(crate) disk: PathBuf,
     options: MachineOptions,
-    power: Option<Power>,
+    running: Option<Running>,
 }
 
 #[derive(Debug)]
-struct Power {
+struct Running {
     /// The `unshare` process. Killing it kills everything on the host.
-    outside: Child,
-    /// The host's first process.
-    first: i32,
+    launcher: Child,
+    /// The host's init process.
+    init_pid: i32,
     /// `nsenter`, which waits for the agent.
     agent: Option<Child>,
 }
 
 impl Machine {
-    /// A host with an empty disk below `dir`. It is off.
-    ///
-    /// # Errors
-    /// It cannot be plugged in, or its disk cannot be made.
+    /// Creates a powered-off host with an empty disk under `dir`.
     pub(crate) fn new(net: &Net, number: u8, dir: &Path, options: MachineOptions) -> Result<Self> {
         let disk = dir.join(net::namespace(number));
         for folder in ["nix/store", "state", "etc", "root"] {
-            fs::create_dir_all(disk.join(folder)).context("make a disk")?;
+            fs::create_dir_all(disk.join(folder)).context("create a disk")?;
         }
-        let address = net.plug(number)?;
-        Ok(Self { number, address, disk, options, power: None })
+        let address = net.add_host(number)?;
+        Ok(Self { number, address, disk, options, running: None })
     }
 
     /// The socket of its agent.
@@ -92,16 +89,16 @@ impl Machine {
     }
 
     /// Switches it on. Its agent does not run yet, unless it has a systemd that starts it.
-    pub(crate) fn switch_on(&mut self) -> Result<()> {
-        ensure!(self.power.is_none(), "h{} is on already", self.number);
-        self.power = Some(match &self.options.systemd {
+    pub(crate) fn power_on(&mut self) -> Result<()> {
+        ensure!(self.running.is_none(), "h{} is on already", self.number);
+        self.running = Some(match &self.options.systemd {
             Some(programs) => self.boot_systemd(programs)?,
             None => self.boot()?,
         });
         Ok(())
     }
 
-    fn boot(&self) -> Result<Power> {
+    fn boot(&self) -> Result<Running> {
         let name = net::namespace(self.number);
         let disk = self.disk.display().to_string();
         let store = match self.options.store_bytes {
@@ -114,9 +111,9 @@ impl Machine {
              mount --bind {disk}/state /var/lib/deployinator; mount --bind {disk}/etc /etc/deployinator; \
              {boot}; set +e; {INIT}"
         );
-        let mut outside = Command::new("ip");
-        cloud::without_own_account(&mut outside);
-        let mut outside = outside
+        let mut launcher = Command::new("ip");
+        cloud::without_own_account(&mut launcher);
+        let mut launcher = launcher
             .args(["netns", "exec", &name, "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork"])
             .args(["--kill-child", "--mount-proc", "--propagation", "private", "bash", "-c", &script])
             .env("HOME", self.disk.join("root"))
@@ -124,29 +121,29 @@ impl Machine {
             .stdout(Stdio::piped())
             .spawn()
             .context("switch a host on")?;
-        let stdout = outside.stdout.take().context("its output")?;
+        let stdout = launcher.stdout.take().context("capture stdout")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line).context("wait for a host")?;
         if line.trim() != "up" {
-            let _ = outside.kill();
-            bail!("h{} does not come up: {line}", self.number);
+            let _ = launcher.kill();
+            bail!("h{} failed to start: {line}", self.number);
         }
-        let first = only_child(outside.id())?;
-        Ok(Power { outside, first, agent: None })
+        let init_pid = only_child(launcher.id())?;
+        Ok(Running { launcher, init_pid, agent: None })
     }
 
     /// Whether it has power.
     pub(crate) fn is_on(&self) -> bool {
-        self.power.is_some()
+        self.running.is_some()
     }
 
     /// Kills all of its processes at once.
-    pub(crate) fn switch_off(&mut self) {
-        let Some(mut power) = self.power.take() else { return };
-        let _ = kill(power.first, Signal::KILL);
-        let _ = power.outside.kill();
-        let _ = power.outside.wait();
-        if let Some(mut agent) = power.agent.take() {
+    pub(crate) fn power_off(&mut self) {
+        let Some(mut running) = self.running.take() else { return };
+        let _ = kill(running.init_pid, Signal::KILL);
+        let _ = running.launcher.kill();
+        let _ = running.launcher.wait();
+        if let Some(mut agent) = running.agent.take() {
             let _ = agent.kill();
             let _ = agent.wait();
         }
@@ -154,8 +151,8 @@ impl Machine {
 
     /// A command that runs on it.
     pub(crate) fn command(&self, program: &Path) -> Result<Command> {
-        let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
-        let mut command = inside(power.first);
+        let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
+        let mut command = nsenter(running.init_pid);
         command.arg(program).env("HOME", self.disk.join("root"));
         command.envs(self.options.environment.iter().cloned());
         Ok(command)
@@ -167,26 +164,26 @@ impl Machine {
             File::options().create(true).append(true).open(self.log()).context("open the agent's log")?;
         let mut command = self.command(program)?;
         command.args(["run"]).stdout(log.try_clone()?).stderr(log).process_group(0);
-        let power = self.power.as_mut().context("it is off")?;
-        ensure!(power.agent.is_none(), "the agent of h{} runs already", self.number);
-        power.agent = Some(command.spawn().context("start an agent")?);
+        let running = self.running.as_mut().context("the host is off")?;
+        ensure!(running.agent.is_none(), "the agent of h{} is already running", self.number);
+        running.agent = Some(command.spawn().context("start an agent")?);
         Ok(())
     }
 
     /// Sends a signal to its agent.
     pub(crate) fn signal_agent(&self, signal: Signal) -> Result<()> {
-        let agent = self.power.as_ref().and_then(|power| power.agent.as_ref());
-        let agent = agent.with_context(|| format!("the agent of h{} does not run", self.number))?;
+        let agent = self.running.as_ref().and_then(|running| running.agent.as_ref());
+        let agent = agent.with_context(|| format!("the agent of h{} is not running", self.number))?;
         kill(only_child(agent.id())?, signal)
     }
 
     /// Whether its agent has exited.
-    pub(crate) fn agent_has_ended(&mut self) -> Result<bool> {
-        let power = self.power.as_mut().with_context(|| format!("h{} is off", self.number))?;
-        let agent = power.agent.as_mut().context("the agent does not run")?;
+    pub(crate) fn agent_has_exited(&mut self) -> Result<bool> {
+        let running = self.running.as_mut().with_context(|| format!("h{} is off", self.number))?;
+        let agent = running.agent.as_mut().context("the agent is not running")?;
         let ended = agent.try_wait().context("poll the agent")?.is_some();
         if ended {
-            power.agent = None;
+            running.agent = None;
         }
         Ok(ended)
     }
@@ -194,15 +191,15 @@ impl Machine {
     /// Kills its agent; what it supervises runs on.
     pub(crate) fn kill_agent(&mut self) -> Result<()> {
         self.signal_agent(Signal::KILL)?;
-        let agent = self.power.as_mut().and_then(|power| power.agent.take());
-        agent.context("an agent")?.wait().context("wait for the agent")?;
+        let agent = self.running.as_mut().and_then(|running| running.agent.take());
+        agent.context("the agent is not running")?.wait().context("wait for the agent")?;
         Ok(())
     }
 
     /// Suspends or resumes all of its processes, as a hypervisor can.
     pub(crate) fn freeze(&self, frozen: bool) -> Result<()> {
-        let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
-        let host_namespace = namespace_of(power.first)?;
+        let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
+        let host_namespace = namespace_of(running.init_pid)?;
         let signal = if frozen { Signal::STOP } else { Signal::CONT };
         for pid in processes()? {
             // The process may already have exited.
@@ -213,13 +210,13 @@ impl Machine {
         Ok(())
     }
 
-    /// Its processes whose command line contains `word`.
-    pub(crate) fn pids_of(&self, word: &str) -> Result<Vec<i32>> {
-        let power = self.power.as_ref().with_context(|| format!("h{} is off", self.number))?;
-        let host_namespace = namespace_of(power.first)?;
+    /// Its processes whose command line contains `pattern`.
+    pub(crate) fn pids_of(&self, pattern: &str) -> Result<Vec<i32>> {
+        let running = self.running.as_ref().with_context(|| format!("h{} is off", self.number))?;
+        let host_namespace = namespace_of(running.init_pid)?;
         let matches = |pid: &i32| {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            String::from_utf8_lossy(&line).replace('\0', " ").contains(word)
+            String::from_utf8_lossy(&line).replace('\0', " ").contains(pattern)
         };
         Ok(processes()?
             .into_iter()
@@ -236,7 +233,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        self.switch_off();
+        self.power_off();
     }
 }
 
@@ -249,15 +246,15 @@ fn new_boot_id(disk: &str) -> String {
 
 /// Sends a signal to a process of this lab.
 pub(crate) fn kill(pid: i32, signal: Signal) -> Result<()> {
-    let pid = Pid::from_raw(pid).context("a process")?;
+    let pid = Pid::from_raw(pid).context("invalid pid")?;
     kill_process(pid, signal).context("send a signal")
 }
 
-/// A command prefix that enters the namespaces of the process `first`.
-fn inside(first: i32) -> Command {
+/// A command prefix that enters the namespaces of the process `init_pid`.
+fn nsenter(init_pid: i32) -> Command {
     let mut command = Command::new("nsenter");
     cloud::without_own_account(&mut command);
-    command.args(["-t", &first.to_string(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
+    command.args(["-t", &init_pid.to_string(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
     command.stdin(Stdio::null());
     command
 }
@@ -269,7 +266,7 @@ fn only_child(parent: u32) -> Result<i32> {
 pub(crate) fn children(parent: u32) -> Result<Vec<i32>> {
     let path = format!("/proc/{parent}/task/{parent}/children");
     let children = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    children.split_whitespace().map(|pid| pid.parse().context("a process id")).collect()
+    children.split_whitespace().map(|pid| pid.parse().context("parse a pid")).collect()
 }
 
 fn namespace_of(pid: i32) -> Result<PathBuf> {

@@ -6,9 +6,9 @@
 //! - A **host** is a network namespace on a bridge, and a process namespace with mounts. Its disk is a folder with
 //!   `/nix`, `/var/lib/deployinator` and `/etc/deployinator`. Killing its init simulates a power cut: the disk
 //!   persists, and the next boot has a new boot id.
-//! - A **cable** between a host and the bridge can be cut, in one or both directions, or lose a share of its frames, by
-//!   rules of `nft`. A slow cable is cut in two: the scenario reads frames from a `macvtap` at one end and writes them
-//!   at the other when they are due. This needs no `netem`, and no unsafe code.
+//! - A **link** between a host and the bridge can be cut in one or both directions, or drop a share of its frames, with
+//!   `nft` rules. To add latency, the scenario splits the link and relays its frames between two `macvtap` devices.
+//!   This needs no `netem`, and no unsafe code.
 //! - **Requests** never travel between hosts, so a partition must not fail any. Half of them come through the data
 //!   plane of fakeaws, half through HAProxy, which neither retries nor sends a request to another host.
 //! - **Releases** are built, signed and copied to a binary cache as a CI job would do, and hosts fetch them with Nix.

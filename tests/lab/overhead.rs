@@ -25,7 +25,7 @@ impl TimeBreakdown {
     pub(crate) async fn of(lab: &Lab, pushed: SystemTime, soak: Duration) -> Result<Self> {
         let samples = lab.cloud.samples(WEB).await.context("read the samples")?;
         let marks = Mark::read(&lab.timeline()).context("read the service's timeline")?;
-        let hosts = u32::try_from(lab.hosts.len()).context("hosts")?;
+        let hosts = u32::try_from(lab.hosts.len()).context("too many hosts")?;
         Ok(Self {
             balancer: balancer_time(&samples),
             service: restart_time(&marks, pushed),

@@ -14,14 +14,14 @@ mod user;
 
 pub(crate) use self::{
     definition::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Definition, SETTINGS},
-    figures::{change_overhead, time_to_go_back},
-    fleet::{Fleet, contains, run_scenario, wait},
+    figures::{change_overhead, revert_time},
+    fleet::{Fleet, assert_contains, run_scenario, wait},
     host::Host,
 };
 
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/lab/system/files");
 /// A tmpfs in the scenario's mount namespace, so it needs no cleanup.
-const MEMORY: &str = "/run/lab";
+const TMPFS: &str = "/run/lab";
 /// A folder that the scenario writes and all hosts can read.
 pub(crate) const SHARED: &str = "/run/lab/shared";
 const SERVICE_PORT: u16 = 8080;

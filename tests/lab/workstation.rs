@@ -84,9 +84,9 @@ impl Workstation {
         self.boot_from(None, wrapper).await
     }
 
-    /// Boots the next host as a provider makes it: minimal Debian 13, with ufw, and with SSH by IPv6.
+    /// Boots the next host from a typical cloud image: minimal Debian 13, with ufw, and with SSH by IPv6.
     pub(crate) async fn boot_cloud_host(&mut self) -> Result<()> {
-        let root = env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this by `cargo lab`")?;
+        let root = env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
         let index = self.boot_from(Some(root.into()), "env").await?;
         let host = &self.hosts[index];
         let ipv6 = net::add_ipv6_address(host.number)?;
@@ -109,7 +109,7 @@ impl Workstation {
         };
         let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), options)?;
         generate_key(&host.disk.join("host_key"))?;
-        host.switch_on()?;
+        host.power_on()?;
         let disk = host.disk.display().to_string();
         let address = host.address;
         self.hosts.push(host);
@@ -152,11 +152,11 @@ impl Workstation {
     }
 
     /// Like [`Self::cli`], for a user on another machine.
-    pub(crate) async fn cli_of(&self, user: &str, arguments: &str, code: i32) -> Result<String> {
+    pub(crate) async fn cli_as(&self, user: &str, arguments: &str, code: i32) -> Result<String> {
         self.run(&self.programs.cli, user, arguments, code).await
     }
 
-    /// Runs a CLI. Users other than ann have a home of their own, below hers.
+    /// Runs a CLI. Users other than ann have a home of their own, under hers.
     pub(crate) async fn run(&self, cli: &Path, user: &str, arguments: &str, code: i32) -> Result<String> {
         let home = if user == "ann" { self.home.clone() } else { self.home.join(user) };
         let mut command = Command::new(cli);
@@ -180,7 +180,7 @@ impl Workstation {
     }
 
     /// Runs a page's commands, in the folder `shop` once that exists, and checks their exit code.
-    pub(crate) async fn follow(&self, commands: &str, code: i32) -> Result<String> {
+    pub(crate) async fn run_script(&self, commands: &str, code: i32) -> Result<String> {
         let project = self.home.join("shop");
         let mut shell = Command::new("sh");
         shell.args(["-ec", &format!("exec 2>&1\n{WRAPPER}{commands}")]);

@@ -53,7 +53,7 @@ impl FirstBoot {
         let units = disk.join("units");
         let enable = |unit: &str, target: &str, from: &Path| -> Result<()> {
             let wants = units.join(format!("{target}.wants"));
-            fs::create_dir_all(&wants).context("make a folder for units")?;
+            fs::create_dir_all(&wants).context("create a folder for units")?;
             // The link already exists at the second boot.
             match symlink(from.join(unit), wants.join(unit)) {
                 Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
@@ -63,7 +63,7 @@ impl FirstBoot {
             }
         };
         for folder in ["local", "cloud"] {
-            fs::create_dir_all(disk.join(folder)).context("make a disk")?;
+            fs::create_dir_all(disk.join(folder)).context("create a disk")?;
         }
         let mut arguments = vec![format!("--bind={}:/usr/local", disk.join("local").display())];
         match self.by {

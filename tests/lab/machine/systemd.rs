@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use demo::{cloud, programs::Programs};
 
-use super::{FirstBoot, Machine, Power, children, foreign, inside};
+use super::{FirstBoot, Machine, Running, children, foreign, nsenter};
 use crate::net;
 
 /// The timeout of a boot or a shutdown.
@@ -25,9 +25,9 @@ const REBOOT_EXIT_CODE: i32 = 133;
 const CGROUPS: &str = "LAB_CGROUPS";
 
 /// The states of systemd after a finished boot. Units of this machine may fail in a container, which is harmless.
-const UP: [&str; 2] = ["running", "degraded"];
+const BOOTED_STATES: [&str; 2] = ["running", "degraded"];
 /// The states during or after a boot.
-const UNDER_WAY: [&str; 3] = ["starting", "running", "degraded"];
+const STARTED_STATES: [&str; 3] = ["starting", "running", "degraded"];
 /// Gives systemd its own cgroup to subdivide in each hierarchy, and `systemd-nspawn` a temporary `/run/systemd`.
 const BOOT: &str = r#"set -e
 base=$1 root=$2 cgroup=$3
@@ -49,52 +49,49 @@ impl Machine {
         self.disk.join("units")
     }
 
-    /// Reboots with `systemctl reboot`.
-    ///
-    /// # Errors
-    /// It is off, does not go down, or does not come up again.
+    /// Reboots with `systemctl reboot`, and waits until the host is up again.
     pub(crate) fn reboot(&mut self) -> Result<()> {
         // Ignore the exit status, because the shutdown may kill the command.
         self.command(Path::new("systemctl"))?.arg("reboot").output().context("reboot a host")?;
-        let power = self.power.as_mut().with_context(|| format!("h{} is off", self.number))?;
-        let ended = wait_for_exit(&mut power.outside)
-            .with_context(|| format!("h{} does not go down", self.number))?;
-        self.power = None;
+        let running = self.running.as_mut().with_context(|| format!("h{} is off", self.number))?;
+        let status = wait_for_exit(&mut running.launcher)
+            .with_context(|| format!("h{} failed to shut down", self.number))?;
+        self.running = None;
         ensure!(
-            ended.code() == Some(REBOOT_EXIT_CODE),
-            "h{} halted instead of rebooting: {ended}",
+            status.code() == Some(REBOOT_EXIT_CODE),
+            "h{} halted instead of rebooting: {status}",
             self.number
         );
-        self.switch_on()
+        self.power_on()
     }
 
     /// Boots systemd, which starts what is enabled.
-    pub(super) fn boot_systemd(&self, programs: &Programs) -> Result<Power> {
+    pub(super) fn boot_systemd(&self, programs: &Programs) -> Result<Running> {
         let root = self.disk.join("system");
         for folder in [&root, &self.units(), &self.disk.join("conf")] {
-            fs::create_dir_all(folder).context("make a disk")?;
+            fs::create_dir_all(folder).context("create a disk")?;
         }
         fs::write(self.disk.join("conf/lab.conf"), self.settings()).context("configure systemd")?;
         let log = File::options().create(true).append(true).open(self.log()).context("open a host's log")?;
-        let mut outside = Command::new("unshare");
-        cloud::without_own_account(&mut outside);
-        outside.args(["--mount", "--propagation", "private", "bash", "-c", BOOT, "boot"]);
+        let mut launcher = Command::new("unshare");
+        cloud::without_own_account(&mut launcher);
+        launcher.args(["--mount", "--propagation", "private", "bash", "-c", BOOT, "boot"]);
         if self.options.root.is_some() {
             // Since version 256, systemd refuses the first version of cgroups.
-            outside.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
+            launcher.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
         }
-        outside.arg(self.options.root.as_deref().unwrap_or(Path::new("/")));
-        outside.arg(&root).arg(cgroup()?).args(self.container(&root, programs)?);
-        outside.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let mut outside = outside.spawn().context("switch a host on")?;
+        launcher.arg(self.options.root.as_deref().unwrap_or(Path::new("/")));
+        launcher.arg(&root).arg(cgroup()?).args(self.container(&root, programs)?);
+        launcher.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let mut launcher = launcher.spawn().context("switch a host on")?;
         // Userdata may wait for something that the lab has not done yet, and the boot with it.
-        let states = if self.options.first_boot.is_some() { &UNDER_WAY[..] } else { &UP };
-        match wait_for_boot(&mut outside, states) {
-            Ok(first) => Ok(Power { outside, first, agent: None }),
+        let states = if self.options.first_boot.is_some() { &STARTED_STATES[..] } else { &BOOTED_STATES };
+        match wait_for_boot(&mut launcher, states) {
+            Ok(init_pid) => Ok(Running { launcher, init_pid, agent: None }),
             Err(error) => {
-                let _ = outside.kill();
-                let _ = outside.wait();
-                Err(error.context(format!("h{} does not come up: see {}", self.number, self.log().display())))
+                let _ = launcher.kill();
+                let _ = launcher.wait();
+                Err(error.context(format!("h{} failed to start: see {}", self.number, self.log().display())))
             }
         }
     }
@@ -102,8 +99,8 @@ impl Machine {
     /// The arguments of `systemd-nspawn`. Our programs appear where a user would install them.
     fn container(&self, root: &Path, programs: &Programs) -> Result<Vec<String>> {
         let name = net::namespace(self.number);
-        let lab = self.disk.parent().context("the lab's folder")?;
-        let built = programs.agent.parent().context("the folder of the programs")?;
+        let lab = self.disk.parent().context("missing lab directory")?;
+        let built = programs.agent.parent().context("missing binary directory")?;
         let keeper = built.join("deployinatord-keeper");
         let fixed = [
             "--quiet",
@@ -121,15 +118,15 @@ impl Machine {
         arguments.push(format!("--directory={}", root.display()));
         arguments.push(format!("--machine={name}"));
         arguments.push(format!("--network-namespace-path=/run/netns/{name}"));
-        let own = [
+        let mounts = [
             ("nix", "/nix"),
             ("state", "/var/lib/deployinator"),
             ("etc", "/etc/deployinator"),
             ("units", "/etc/systemd/system"),
             ("conf", "/etc/systemd/system.conf.d"),
         ];
-        let own = own.map(|(folder, place)| format!("--bind={}:{place}", self.disk.join(folder).display()));
-        arguments.extend(own);
+        let mounts = mounts.map(|(folder, target)| format!("--bind={}:{target}", self.disk.join(folder).display()));
+        arguments.extend(mounts);
         if self.options.root.is_none() {
             arguments.extend(foreign::hidden()?);
         } else {
@@ -140,15 +137,15 @@ impl Machine {
         // below.
         arguments.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
         arguments.push(format!("--bind-ro={}", built.display()));
-        if let Some(first) = &self.options.first_boot {
-            arguments.extend(first.prepare(&self.disk)?);
+        if let Some(first_boot) = &self.options.first_boot {
+            arguments.extend(first_boot.prepare(&self.disk)?);
         } else if self.options.bare {
             let local = self.disk.join("local");
-            fs::create_dir_all(local.join("bin")).context("make a disk")?;
+            fs::create_dir_all(local.join("bin")).context("create a disk")?;
             arguments.push(format!("--bind={}:/usr/local", local.display()));
         } else {
             for program in [&programs.agent, &keeper, &programs.cli] {
-                let file = program.file_name().context("a program")?.display();
+                let file = program.file_name().context("missing program name")?.display();
                 arguments.push(format!("--bind-ro={}:/usr/local/bin/{file}", program.display()));
             }
         }
@@ -170,21 +167,21 @@ impl Machine {
 /// A unique cgroup name.
 pub(crate) fn cgroup() -> Result<String> {
     let run = env::var(CGROUPS).with_context(|| {
-        format!("a host with systemd needs a cgroup that is removed later: run it by `cargo lab`, which sets {CGROUPS}")
+        format!("a host with systemd needs a cgroup that is removed later: run it with `cargo lab`, which sets {CGROUPS}")
     })?;
     let unique = fs::read_to_string("/proc/sys/kernel/random/uuid").context("generate a name")?;
     Ok(format!("{run}-{}", unique.trim()))
 }
 
 /// Waits until the host's systemd is in one of these states, and returns its pid.
-fn wait_for_boot(outside: &mut Child, states: &[&str]) -> Result<i32> {
+fn wait_for_boot(launcher: &mut Child, states: &[&str]) -> Result<i32> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(status) = outside.try_wait().context("poll systemd-nspawn")? {
-            bail!("systemd-nspawn ended: {status}");
+        if let Some(status) = launcher.try_wait().context("poll systemd-nspawn")? {
+            bail!("systemd-nspawn exited: {status}");
         }
-        if let Some(first) = children(outside.id())?.into_iter().find(|child| is_in_state(*child, states)) {
-            return Ok(first);
+        if let Some(init_pid) = children(launcher.id())?.into_iter().find(|child| is_in_state(*child, states)) {
+            return Ok(init_pid);
         }
         ensure!(Instant::now() < deadline, "its units are not started after {} s", WAIT_TIMEOUT.as_secs());
         thread::sleep(POLL_INTERVAL);
@@ -192,15 +189,15 @@ fn wait_for_boot(outside: &mut Child, states: &[&str]) -> Result<i32> {
 }
 
 /// Whether the process is a systemd in one of these states.
-fn is_in_state(first: i32, states: &[&str]) -> bool {
-    let output = inside(first).args(["systemctl", "is-system-running"]).output();
+fn is_in_state(init_pid: i32, states: &[&str]) -> bool {
+    let output = nsenter(init_pid).args(["systemctl", "is-system-running"]).output();
     output.is_ok_and(|output| states.iter().any(|state| state.as_bytes() == output.stdout.trim_ascii()))
 }
 
-fn wait_for_exit(outside: &mut Child) -> Result<ExitStatus> {
+fn wait_for_exit(launcher: &mut Child) -> Result<ExitStatus> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(status) = outside.try_wait().context("poll systemd-nspawn")? {
+        if let Some(status) = launcher.try_wait().context("poll systemd-nspawn")? {
             return Ok(status);
         }
         ensure!(Instant::now() < deadline, "it still runs after {} s", WAIT_TIMEOUT.as_secs());

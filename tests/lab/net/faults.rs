@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result};
 
-use super::{Net, cable, run};
+use super::{Net, link_name, run};
 
 /// `cuts` drops all frames between the interface pairs in the set. `losses` drops a share of the rest.
 const TABLE: &str = r"table bridge lab {
@@ -37,36 +37,36 @@ impl Net {
         self.cut_all(&both.collect::<Vec<_>>())
     }
 
-    /// Unplugs or reconnects a host's cable. Its peers get no connection resets.
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
-    pub(crate) fn pull(&self, host: u8, out: bool) -> Result<()> {
-        run(&["ip", "link", "set", &cable(host), if out { "down" } else { "up" }]).map(drop)
+    /// Takes a host's link down, or brings it back up. Its peers get no connection resets.
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
+    pub(crate) fn set_link_down(&self, host: u8, down: bool) -> Result<()> {
+        run(&["ip", "link", "set", &link_name(host), if down { "down" } else { "up" }]).map(drop)
     }
 
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     fn cut_all(&self, pairs: &[(u8, u8)]) -> Result<()> {
         let pairs = pairs.iter().filter(|(from, to)| from != to);
         let pairs: Vec<String> =
-            pairs.map(|(from, to)| format!("\"{}\" . \"{}\"", cable(*from), cable(*to))).collect();
+            pairs.map(|(from, to)| format!("\"{}\" . \"{}\"", link_name(*from), link_name(*to))).collect();
         nft(&format!("add element bridge lab cut {{ {} }}", pairs.join(", ")))
     }
 
     /// Drops each frame between hosts with this probability.
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
-    pub(crate) fn lose(&self, percent: u8) -> Result<()> {
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
+    pub(crate) fn set_frame_loss(&self, percent: u8) -> Result<()> {
         nft(&format!("add rule bridge lab losses numgen random mod 100 < {percent} counter drop"))
     }
 
-    /// How many frames were lost since [`Net::lose`].
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
+    /// How many frames were lost since [`Net::set_frame_loss`].
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     pub(crate) fn lost(&self) -> Result<u64> {
         let rules = run(&["nft", "list chain bridge lab losses"])?;
         let counted = rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next());
-        counted.with_context(|| format!("a counter in {rules}"))?.parse().context("a number of frames")
+        counted.with_context(|| format!("missing counter in {rules}"))?.parse().context("parse the frame count")
     }
 
     /// Removes all partitions and frame loss.
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
     pub(crate) fn heal(&self) -> Result<()> {
         nft("flush set bridge lab cut\nflush chain bridge lab losses")
     }

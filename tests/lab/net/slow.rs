@@ -1,4 +1,4 @@
-//! Adds latency to a cable. The lab's kernels cannot delay frames, so this process does: it splits the cable, attaches
+//! Adds latency to a link. The lab's kernels cannot delay frames, so this process does: it splits the link, attaches
 //! a `macvtap` to each end, and copies frames between them after the delay.
 
 use std::{
@@ -20,16 +20,16 @@ use rustix::{
     fs::{CWD, FileType, Mode, makedev, mknodat},
 };
 
-use super::{Net, SWITCH, cable, run};
+use super::{Net, BRIDGE, link_name, run};
 
 /// The largest read from a tap, including the kernel's header.
 const MAX_FRAME_BYTES: usize = 70_000;
 /// How often an idle reader checks whether to stop.
-const IDLE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
-/// A delayed cable. Dropping it removes the delay.
+/// A delayed link. Dropping it removes the delay.
 #[derive(Debug)]
-pub(crate) struct Slow {
+pub(crate) struct DelayedLink {
     number: u8,
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
@@ -37,19 +37,19 @@ pub(crate) struct Slow {
 }
 
 impl Net {
-    /// Delays each direction between this host and the switch. [`super::Net::cut_off`] does not affect a delayed cable.
-    #[expect(clippy::unused_self, reason = "there has to be a switch")]
-    pub(crate) fn slow_down(&self, number: u8, delay: Duration) -> Result<Slow> {
-        let near = cable(number);
+    /// Delays each direction between this host and the bridge. [`super::Net::cut_off`] does not affect a delayed link.
+    #[expect(clippy::unused_self, reason = "`self` proves that the bridge exists")]
+    pub(crate) fn add_latency(&self, number: u8, delay: Duration) -> Result<DelayedLink> {
+        let near = link_name(number);
         let far = format!("y{number}");
-        let plug = format!("x{number}");
+        let bridge_port = format!("x{number}");
         run(&["ip", "link", "set", &near, "nomaster"])?;
-        run(&["ip", "link", "add", &plug, "type", "veth", "peer", "name", &far])?;
-        for end in [&plug, &far] {
+        run(&["ip", "link", "add", &bridge_port, "type", "veth", "peer", "name", &far])?;
+        for end in [&bridge_port, &far] {
             run(&["ip", "link", "set", end, "up"])?;
         }
-        run(&["ip", "link", "set", &plug, "master", SWITCH])?;
-        let nodes = tempfile::tempdir().context("make a directory for taps")?;
+        run(&["ip", "link", "set", &bridge_port, "master", BRIDGE])?;
+        let nodes = tempfile::tempdir().context("create a directory for taps")?;
         let host = Arc::new(tap(&near, &format!("s{number}"), nodes.path())?);
         let switch = Arc::new(tap(&far, &format!("t{number}"), nodes.path())?);
         let stop = Arc::new(AtomicBool::new(false));
@@ -62,36 +62,36 @@ impl Net {
             threads.push(thread::spawn(move || read_frames(&from, delay, &frames, &stop)));
             threads.push(thread::spawn(move || write_frames(&to, &queued)));
         }
-        Ok(Slow { number, stop, threads, _nodes: nodes })
+        Ok(DelayedLink { number, stop, threads, _nodes: nodes })
     }
 }
 
-impl Drop for Slow {
+impl Drop for DelayedLink {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
-        let near = cable(self.number);
+        let near = link_name(self.number);
         let links = [format!("s{}", self.number), format!("x{}", self.number)];
         for link in &links {
             let _ = run(&["ip", "link", "del", link]);
         }
-        let _ = run(&["ip", "link", "set", &near, "master", SWITCH]);
+        let _ = run(&["ip", "link", "set", &near, "master", BRIDGE]);
     }
 }
 
-/// Makes a tap at an end of a cable, and opens it.
+/// Makes a tap at an end of a link, and opens it.
 fn tap(end: &str, name: &str, nodes: &Path) -> Result<File> {
     run(&["ip", "link", "add", "link", end, "name", name, "type", "macvtap", "mode", "passthru"])?;
     run(&["ip", "link", "set", name, "up"])?;
     // /sys shows the network namespace in which it was mounted.
     let script = format!("mount -t sysfs sysfs /sys && cat /sys/class/net/{name}/tap*/dev");
     let numbers = run(&["unshare", "--mount", "--propagation", "private", "sh", "-c", &script])?;
-    let (major, minor) = numbers.trim().split_once(':').with_context(|| format!("the device of {name}"))?;
+    let (major, minor) = numbers.trim().split_once(':').with_context(|| format!("parse the device number of {name}"))?;
     let node: PathBuf = nodes.join(name);
-    let device = makedev(major.parse().context("its major number")?, minor.parse().context("its minor")?);
-    mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device).context("make a node")?;
+    let device = makedev(major.parse().context("parse the major number")?, minor.parse().context("parse the minor number")?);
+    mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device).context("create a node")?;
     fs::OpenOptions::new().read(true).write(true).open(&node).with_context(|| format!("open the tap {name}"))
 }
 
@@ -100,7 +100,7 @@ fn read_frames(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>,
     let mut frame = vec![0; MAX_FRAME_BYTES];
     while !stop.load(Ordering::SeqCst) {
         let mut ready = [PollFd::new(tap, PollFlags::IN)];
-        if !poll(&mut ready, Some(&IDLE)).is_ok_and(|ready| ready > 0) {
+        if !poll(&mut ready, Some(&POLL_INTERVAL)).is_ok_and(|ready| ready > 0) {
             continue;
         }
         let mut tap = tap;
@@ -115,7 +115,7 @@ fn read_frames(tap: &File, delay: Duration, frames: &Sender<(Instant, Vec<u8>)>,
 fn write_frames(mut tap: &File, frames: &Receiver<(Instant, Vec<u8>)>) {
     while let Ok((due, frame)) = frames.recv() {
         thread::sleep(due.saturating_duration_since(Instant::now()));
-        // A frame that the interface rejects is lost, as on a real cable.
+        // A frame that the interface rejects is lost, as on a real link.
         let _ = tap.write(&frame);
     }
 }

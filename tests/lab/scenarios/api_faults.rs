@@ -12,10 +12,10 @@ use demo::releases::Recipe;
 use fakeaws::{Credentials, Fault, FaultKind, GroupOptions, Settings};
 use tokio::time::sleep;
 
-use super::{begin_on, completed, run_with_layout};
+use super::{start_rollout_on, wait_for_release, run_with_layout};
 use crate::{
     fleet::{Lab, WEB, instance},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     traffic::Traffic,
 };
 
@@ -53,14 +53,14 @@ impl Outage {
     }
 
     /// Starts the outage for a host. `before` is the number of hosts affected earlier.
-    async fn begin(self, lab: &Lab, before: usize, host: &str, time: Duration) -> Result<()> {
+    async fn start(self, lab: &Lab, before: usize, host: &str, time: Duration) -> Result<()> {
         match self {
             Self::PerHost(kinds) => {
                 let kind = kinds[before % kinds.len()];
                 let fault = Fault::of("elasticloadbalancing:*", kind).by(host).lasting(time);
-                lab.cloud.add_fault(&fault).await.context("make a fault")
+                lab.cloud.add_fault(&fault).await.context("inject a fault")
             }
-            Self::Credentials => lab.cloud.set_credentials(Credentials::Expired).await.context("expire"),
+            Self::Credentials => lab.cloud.set_credentials(Credentials::Expired).await.context("expire the credentials"),
         }
     }
 
@@ -68,7 +68,7 @@ impl Outage {
         match self {
             // They end by themselves.
             Self::PerHost(_) => Ok(()),
-            Self::Credentials => lab.cloud.set_credentials(Credentials::Valid).await.context("renew"),
+            Self::Credentials => lab.cloud.set_credentials(Credentials::Valid).await.context("renew the credentials"),
         }
     }
 }
@@ -77,7 +77,7 @@ impl Outage {
 fn layout() -> Layout {
     let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instances() };
     Layout {
-        services: vec![ServiceConfig::behind(WEB, SERVICE, group)],
+        services: vec![ServiceConfig::behind(WEB, SERVICE_PORT, group)],
         cloud: Settings { registration: Duration::from_secs(2), ..Settings::default() },
         long_ms: 300..=1_500,
         ..Layout::default()
@@ -85,7 +85,7 @@ fn layout() -> Layout {
 }
 
 /// Runs rollouts until every step has had the outage.
-async fn rolls_through(name: &'static str, outage: Outage) -> Result<()> {
+async fn roll_out_during(name: &'static str, outage: Outage) -> Result<()> {
     let full = env::var_os("LAB_FULL").is_some();
     let time = Duration::from_secs(if full { 60 } else { 5 });
     run_with_layout(layout(), async |lab: &mut Lab| {
@@ -95,21 +95,21 @@ async fn rolls_through(name: &'static str, outage: Outage) -> Result<()> {
         let mut seen = Coverage::new();
         for number in 1..=ROLLOUTS {
             let release = format!("{name}-{number}");
-            begin_on(lab, WEB, &Recipe { start_ms: 2_000, ..Recipe::good(&release) }, POLICY).await?;
+            start_rollout_on(lab, WEB, &Recipe { start_ms: 2_000, ..Recipe::good(&release) }, POLICY).await?;
             inject_in_each_step(lab, &release, outage, time, &mut seen).await?;
-            completed(lab, &release).await?;
+            wait_for_release(lab, &release).await?;
             if seen.iter().map(|(_, steps)| steps.len()).sum::<usize>() == lab.hosts.len() * STEPS.len() {
                 break;
             }
             ensure!(number < ROLLOUTS, "{release} ended with only these steps covered: {seen:?}");
         }
         let affected = faulted(lab, None).await? - before;
-        println!("figures: {name}: {affected} calls went wrong");
+        println!("figures: {name}: {affected} calls hit a fault");
         ensure!(affected >= STEPS.len() as u64, "{name}: only {affected} calls hit a fault");
         // A global outage affects only the hosts that make a call during it.
         for host in lab.hosts.iter().filter(|_| !outage.is_global()) {
             let host_calls = faulted(lab, Some(&instance(host.number))).await?;
-            ensure!(host_calls > 0, "{name}: no call of h{} went wrong", host.number);
+            ensure!(host_calls > 0, "{name}: no call of h{} hit a fault", host.number);
         }
         traffic.verify(lab, name, lab.hosts.len() - SLOTS, began.elapsed()).await
     })
@@ -135,7 +135,7 @@ async fn inject_in_each_step(
             until = None;
         }
         let status = agent.status(StatusRequest::default()).await.context("ask an agent")?.into_inner();
-        let web = status.services.iter().find(|service| service.service == WEB).context("the service")?;
+        let web = status.services.iter().find(|service| service.service == WEB).context("missing service")?;
         for host in &web.hosts {
             let Some(change) = &host.change else { continue };
             let Some(step) = STEPS.iter().position(|step| step.contains(&change.phase())) else { continue };
@@ -145,7 +145,7 @@ async fn inject_in_each_step(
             });
             let first = affected.iter().all(|(_, steps)| !steps.contains(&step));
             if affected[number].1.insert(step) && (first || !outage.is_global()) {
-                outage.begin(lab, number, &host.host, time).await?;
+                outage.start(lab, number, &host.host, time).await?;
                 until = Some(Instant::now() + time);
             }
         }
@@ -171,7 +171,7 @@ async fn api_errors_and_delays_fail_no_request() -> Result<()> {
         FaultKind::Slow { ms: 4_000 },
         FaultKind::Stale { ms: 3_000 },
     ];
-    rolls_through("api-fails", Outage::PerHost(kinds)).await
+    roll_out_during("api-fails", Outage::PerHost(kinds)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,10 +183,10 @@ async fn lost_api_responses_fail_no_request() -> Result<()> {
         FaultKind::Unavailable,
         FaultKind::Expired,
     ];
-    rolls_through("answers-lost", Outage::PerHost(kinds)).await
+    roll_out_during("answers-lost", Outage::PerHost(kinds)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_credentials_fail_no_request() -> Result<()> {
-    rolls_through("credentials-expired", Outage::Credentials).await
+    roll_out_during("credentials-expired", Outage::Credentials).await
 }

@@ -16,7 +16,7 @@ use demo::{
 use fakeaws::{Fault, FaultKind};
 use tests::Files;
 
-use super::{POLICY, expect, run_unbooted};
+use super::{POLICY, push_expecting, run_unbooted};
 use crate::{
     fleet::Lab,
     layout::{Layout, Store},
@@ -39,7 +39,7 @@ struct Job {
 impl Job {
     fn new() -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("deployinator-lab-job-").tempdir();
-        Ok(Self { dir: dir.context("make a directory")?, programs: Programs::find()? })
+        Ok(Self { dir: dir.context("create a directory")?, programs: Programs::find()? })
     }
 
     /// Makes a release. Returns its directory.
@@ -79,9 +79,9 @@ async fn roll(lab: &Lab, job: &Job, name: &str, address: &str, directory: &Path)
     let traffic = Traffic::start(lab).await?;
     let migrations = job.migrations();
     let began = Instant::now();
-    expect(lab, address, POLICY, 0).await?;
+    push_expecting(lab, address, POLICY, 0).await?;
     let took = began.elapsed();
-    expect(lab, &directory.display().to_string(), POLICY, 0).await?;
+    push_expecting(lab, &directory.display().to_string(), POLICY, 0).await?;
     let runs = job.migrations() - migrations;
     ensure!(runs == 1, "{name}: bin/migrate was run {runs} times");
     traffic.verify(lab, name, lab.hosts.len() - 1, took).await
@@ -93,16 +93,16 @@ async fn interrupted_downloads_resume_and_fail_no_request() -> Result<()> {
     run_unbooted(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let job = Job::new()?;
-        expect(lab, &job.release("release-1")?.display().to_string(), POLICY, 0).await?;
+        push_expecting(lab, &job.release("release-1")?.display().to_string(), POLICY, 0).await?;
 
         let (archive, directory) = job.pack(lab, &job.release("release-2")?).await?;
-        let name = archive.file_name().and_then(|name| name.to_str()).context("its name")?;
+        let name = archive.file_name().and_then(|name| name.to_str()).context("missing file name")?;
         let bytes = fs::read(&archive).context("read an archive")?;
         lab.cloud.put_object(BUCKET, name, bytes).await.context("upload an archive")?;
         let cut = Fault::of("s3:GetObject", FaultKind::CutAnswer).calls(CUTS as u32);
-        lab.cloud.add_fault(&cut).await.context("have downloads break off")?;
+        lab.cloud.add_fault(&cut).await.context("inject a fault")?;
         roll(lab, &job, "archive in a bucket", &format!("s3://{BUCKET}/{name}"), &directory).await?;
-        ensure!(lab.cloud.faults().await?.is_empty(), "no download broke off");
+        ensure!(lab.cloud.faults().await?.is_empty(), "no download was interrupted");
 
         let (archive, directory) = job.pack(lab, &job.release("release-3")?).await?;
         let files = Files::start_at(SocketAddr::from((LAB_ADDRESS, 0))).await?;

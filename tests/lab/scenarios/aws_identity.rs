@@ -5,9 +5,9 @@ use demo::releases::Recipe;
 use fakeaws::{AccessKey, Fault, FaultKind, NewKey};
 use tokio::process::Command;
 
-use super::{POLICY, expect, has_host, run_scenario};
+use super::{POLICY, push_expecting, has_host, run_scenario};
 use crate::{
-    fleet::{AGENT, Lab, instance},
+    fleet::{AGENT_PORT, Lab, instance},
     machine::MachineOptions,
 };
 
@@ -16,7 +16,7 @@ const OTHER_ACCOUNT: &str = "999999999999";
 
 /// Runs the CLI with this access key and an empty home directory, so that no agent knows the caller.
 async fn run_cli_as(lab: &Lab, key: &AccessKey, mut command: Command) -> Result<(i32, String)> {
-    let home = tempfile::tempdir_in(lab.dir()).context("make a home")?;
+    let home = tempfile::tempdir_in(lab.dir()).context("create a home")?;
     command.env("HOME", home.path());
     command.env("AWS_ACCESS_KEY_ID", &key.id).env("AWS_SECRET_ACCESS_KEY", &key.secret);
     command.envs(key.token.iter().map(|token| ("AWS_SESSION_TOKEN", token)));
@@ -26,14 +26,14 @@ async fn run_cli_as(lab: &Lab, key: &AccessKey, mut command: Command) -> Result<
 }
 
 /// A program on a host has its address and its credentials, but does not listen at the agent's port.
-async fn service_is_refused(lab: &Lab) -> Result<()> {
+async fn assert_service_refused(lab: &Lab) -> Result<()> {
     let key = lab.cloud.make_key(&NewKey::session("host", &instance(lab.hosts[0].number))).await?;
     let cli = lab.cli(&[]).into_std();
     let mut command = Command::from(lab.hosts[0].command(cli.get_program().as_ref())?);
     command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?)))).arg("whoami");
     let (exit_code, output) = run_cli_as(lab, &key, command).await?;
-    let why = format!("{}:{AGENT} has another key", lab.hosts[0].address);
-    ensure!(exit_code == 5 && output.contains(&why), "`whoami` ended with {exit_code}: {output}");
+    let why = format!("{}:{AGENT_PORT} has another key", lab.hosts[0].address);
+    ensure!(exit_code == 5 && output.contains(&why), "`whoami` exited with {exit_code}: {output}");
 
     let output = lab.cli(&["status"]).env_remove("DEPLOYINATOR_TLS").output().await.context("run the CLI")?;
     ensure!(String::from_utf8_lossy(&output.stderr).contains("accepts only TLS"), "{output:?}");
@@ -54,15 +54,15 @@ async fn only_account_users_and_fleet_instances_are_admitted() -> Result<()> {
             (thief().of_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
             (NewKey::user("engineer").of_account(OTHER_ACCOUNT), "status", 5, OTHER_ACCOUNT),
         ] {
-            let key = lab.cloud.make_key(&identity).await.context("make a key")?;
+            let key = lab.cloud.make_key(&identity).await.context("create a key")?;
             let (exit_code, output) =
                 run_cli_as(lab, &key, lab.cli(&arguments.split(' ').collect::<Vec<_>>())).await?;
             ensure!(
                 exit_code == code && output.contains(expected),
-                "`{arguments}` as {identity:?} ended with {exit_code}: {output}"
+                "`{arguments}` as {identity:?} exited with {exit_code}: {output}"
             );
         }
-        service_is_refused(lab).await
+        assert_service_refused(lab).await
     })
     .await
 }
@@ -70,14 +70,14 @@ async fn only_account_users_and_fleet_instances_are_admitted() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn sts_outage_blocks_only_new_hosts() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
-        lab.cloud.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await.context("make a fault")?;
+        lab.cloud.add_fault(&Fault::of("sts:*", FaultKind::Unavailable)).await.context("inject a fault")?;
         let new = lab.launch(MachineOptions::default()).await?;
         lab.boot(new)?;
         // Hosts that already know each other's keys need no proof, even after a restart.
         lab.hosts[1].kill_agent()?;
         lab.start_agent(1)?;
         let path = lab.release(&Recipe::good("release-2"))?;
-        expect(lab, &path, POLICY, 0).await?;
+        push_expecting(lab, &path, POLICY, 0).await?;
         let id = instance(lab.hosts[new].number);
         ensure!(!has_host(lab, &id).await?, "{id} was admitted without authentication");
         lab.cloud.clear_faults().await.context("end the fault")?;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use demo::releases::{Bad, Recipe};
 
-use super::{POLICY, TWO_SLOTS, completed, expect, in_service, run_ok, run_scenario};
+use super::{POLICY, TWO_SLOTS, wait_for_release, push_expecting, wait_until_in_service, run_ok, run_scenario};
 use crate::{
     fleet::{Lab, WEB, instance},
     machine::MachineOptions,
@@ -24,15 +24,15 @@ async fn bad_releases_roll_back_and_fail_no_request() -> Result<()> {
             ("bad-exit", Bad::Exit, "exited", 1),
             ("bad-migration", Bad::Migrate, "migration", 0),
         ];
-        for (name, bad, word, out) in bad {
+        for (name, bad, expected, out) in bad {
             let traffic = Traffic::start(lab).await?;
             let path = lab.release(&Recipe { bad: Some(bad), ..Recipe::good(name) })?;
             let began = Instant::now();
-            let output = expect(lab, &path, POLICY, 1).await?;
-            ensure!(output.contains(word), "{name}: nothing about {word:?} in: {output}");
+            let output = push_expecting(lab, &path, POLICY, 1).await?;
+            ensure!(output.contains(expected), "{name}: expected {expected:?} in: {output}");
             traffic.verify(lab, name, lab.hosts.len() - out, began.elapsed()).await?;
-            // It stays failed.
-            expect(lab, &path, POLICY, 5).await?;
+            // A second push is refused.
+            push_expecting(lab, &path, POLICY, 5).await?;
         }
         Ok(())
     })
@@ -46,23 +46,23 @@ async fn unavailable_releases_are_refused() -> Result<()> {
         let began = Instant::now();
         // The release is not in any cache.
         let late = lab.builder.build(&Recipe::good("late"))?;
-        let output = expect(lab, &late, POLICY, 5).await?;
-        ensure!(output.contains(&lab.cache.url), "it does not say which cache was asked: {output}");
+        let output = push_expecting(lab, &late, POLICY, 5).await?;
+        ensure!(output.contains(&lab.cache.url), "the error should name the cache: {output}");
         // Published after that: the miss is not remembered.
         lab.builder.sign(&late)?;
         lab.builder.publish(&late, &lab.cache.folder)?;
-        expect(lab, &late, POLICY, 0).await?;
+        push_expecting(lab, &late, POLICY, 0).await?;
         // The release is unsigned.
         let unsigned = lab.builder.build(&Recipe::good("unsigned"))?;
         lab.builder.publish(&unsigned, &lab.cache.folder)?;
-        let output = expect(lab, &unsigned, POLICY, 5).await?;
-        ensure!(output.contains("sign"), "it does not say that it is not signed: {output}");
+        let output = push_expecting(lab, &unsigned, POLICY, 5).await?;
+        ensure!(output.contains("sign"), "the error should mention the signature: {output}");
         // An unresponsive cache does not count against the release, and no host changes. The same push succeeds later.
-        let dark = lab.release(&Recipe::good("dark"))?;
+        let stalled = lab.release(&Recipe::good("dark"))?;
         lab.cache.set_hanging(true);
-        expect(lab, &dark, POLICY, 69).await?;
+        push_expecting(lab, &stalled, POLICY, 69).await?;
         lab.cache.set_hanging(false);
-        expect(lab, &dark, POLICY, 0).await?;
+        push_expecting(lab, &stalled, POLICY, 0).await?;
         traffic.verify(lab, "unavailable releases", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
@@ -76,23 +76,23 @@ async fn staging_failures_halt_without_draining_a_host() -> Result<()> {
             lab.launch(MachineOptions { store_bytes: Some(128 << 20), ..MachineOptions::default() }).await?;
         lab.boot(small)?;
         let name = instance(lab.hosts[small].number);
-        in_service(lab, small).await?;
+        wait_until_in_service(lab, small).await?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let large = lab.release(&Recipe { padding_bytes: 100 << 20, ..Recipe::good("large") })?;
-        let output = expect(lab, &large, SHORT_STAGING, 3).await?;
-        for word in [name.as_str(), "of free space"] {
-            ensure!(output.contains(word), "nothing about {word:?} in: {output}");
+        let output = push_expecting(lab, &large, SHORT_STAGING, 3).await?;
+        for expected in [name.as_str(), "of free space"] {
+            ensure!(output.contains(expected), "expected {expected:?} in: {output}");
         }
         run_ok(lab, &["abort", "--service", WEB]).await?;
-        // The push inspects it, and the first download breaks off. A host that had it would pass it on.
+        // The push inspects it, and the first download stalls. A host that had it would pass it on.
         let half = lab.release(&Recipe::good("half"))?;
         lab.cache.hang_after(1);
-        let output = expect(lab, &half, SHORT_STAGING, 3).await?;
-        ensure!(output.contains("not staged in time on"), "it does not say where it is missing: {output}");
-        lab.wait("a host that says which cache does not answer", async |lab: &Lab| {
+        let output = push_expecting(lab, &half, SHORT_STAGING, 3).await?;
+        ensure!(output.contains("not staged in time on"), "the error should name the hosts: {output}");
+        lab.wait("a host reports the unresponsive cache", async |lab: &Lab| {
             let status = lab.status().await?;
-            let hosts = status["services"][0]["hosts"].as_array().context("hosts")?;
+            let hosts = status["services"][0]["hosts"].as_array().context("missing hosts")?;
             let mut troubles = hosts.iter().filter_map(|host| host["stage_trouble"].as_str());
             Ok(troubles.any(|trouble| trouble.contains(&lab.cache.url)))
         })
@@ -106,7 +106,7 @@ async fn staging_failures_halt_without_draining_a_host() -> Result<()> {
         let policy = lab.policy(TWO_SLOTS)?.display().to_string();
         run_ok(lab, &["push", &half, "--service", WEB, "--policy", &policy]).await?;
         run_ok(lab, &["resume", "--service", WEB]).await?;
-        completed(lab, "half").await?;
+        wait_for_release(lab, "half").await?;
         traffic.verify(lab, "staged after all", lab.hosts.len() - 2, began.elapsed()).await
     })
     .await

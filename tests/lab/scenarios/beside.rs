@@ -12,10 +12,10 @@ use model::host::{Ledger, Retirement, Step, Stored};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{begin_on, completed, power_loss::slow, run_ok, run_with_layout, scale_in, service};
+use super::{start_rollout_on, wait_for_release, power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service};
 use crate::{
     fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     machine::kill,
     traffic::Traffic,
 };
@@ -44,7 +44,7 @@ fn group() -> GroupOptions {
 fn layout(kind: BalancerKind) -> Layout {
     let web = ServiceConfig {
         extra_config: format!("beside = {BESIDE_PORT}\n"),
-        ..ServiceConfig::behind(WEB, SERVICE, group())
+        ..ServiceConfig::behind(WEB, SERVICE_PORT, group())
     };
     let lag = (kind == BalancerKind::Network).then_some(Duration::from_secs(10));
     Layout { hosts: 1, services: vec![web], kind, lag, long_ms: 500..=2_500, ..Layout::default() }
@@ -72,7 +72,7 @@ async fn wait_for_state(lab: &Lab, wanted: impl Fn(State) -> bool) -> Result<Sta
 
 /// Waits until one release runs, behind one target.
 async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
-    completed(lab, release).await?;
+    wait_for_release(lab, release).await?;
     wait_for_state(lab, |state| state == (None, None)).await?;
     // Right after a boot, the fleet and the ledger still show the state from before the power cut.
     lab.wait("one process behind one healthy target", async |lab: &Lab| {
@@ -81,11 +81,11 @@ async fn wait_until_settled(lab: &Lab, release: &str) -> Result<()> {
         let states = targets.iter().map(|target| &*target.state);
         let registered = states.filter(|state| !["draining", "unused"].contains(state));
         ensure!(registered.eq(["healthy"]) && processes.len() == 1, "{processes:?} behind {targets:?}");
-        ensure!(!ledger(lab)?.returning, "the agent has not seen it back yet");
+        ensure!(!ledger(lab)?.returning, "the host is still returning to service");
         Ok(true)
     })
     .await?;
-    completed(lab, release).await
+    wait_for_release(lab, release).await
 }
 
 /// Kills agent and keepers in each state that the host is seen in, until its other side is empty again.
@@ -115,7 +115,7 @@ async fn kill_in_each_state(lab: &mut Lab) -> Result<BTreeSet<State>> {
 
 /// Aborts a release that soaks while the old one drains, so that the old target has to join again.
 async fn abort_during_drain(lab: &Lab, release: &str) -> Result<()> {
-    begin_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
+    start_rollout_on(lab, WEB, &Recipe::good(release), "soak = \"1h\"\n").await?;
     wait_for_state(lab, |(_, other)| other >= Some(Retirement::Draining)).await?;
     run_ok(lab, &["abort", "--service", WEB]).await?;
     wait_for_state(lab, |(step, other)| step != Some(Step::Soaking) || other < Some(Retirement::Draining))
@@ -129,18 +129,18 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
         let mut serving = String::new();
         for (number, state) in POWER_LOST.into_iter().enumerate() {
             serving = format!("power-{number}");
-            begin_on(lab, WEB, &slow(&serving)?, POLICY).await?;
+            start_rollout_on(lab, WEB, &slow_recipe(&serving)?, POLICY).await?;
             wait_for_state(lab, |(_, other)| other.is_some()).await?;
             // A short state may be missed on a busy machine: then the next one is hit.
             let progress = |(step, other): State| (step.is_none(), step, other.is_none(), other);
             let hit = wait_for_state(lab, |now| progress(state) <= progress(now)).await?;
             eprintln!("power lost in {hit:?}");
-            lab.hosts[0].switch_off();
+            lab.hosts[0].power_off();
             lab.boot(0)?;
             wait_until_settled(lab, &serving).await?;
         }
         abort_during_drain(lab, "back-without-power").await?;
-        lab.hosts[0].switch_off();
+        lab.hosts[0].power_off();
         lab.boot(0)?;
         wait_until_settled(lab, &serving).await?;
 
@@ -151,11 +151,11 @@ async fn one_host(kind: BalancerKind) -> Result<()> {
         kill_in_each_state(lab).await?;
         wait_until_settled(lab, &serving).await?;
         ensure!(lab.hosts[0].pids_of("--start-ms")? == old, "the old release was restarted");
-        begin_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
+        start_rollout_on(lab, WEB, &Recipe { bad: Some(Bad::Health), ..Recipe::good("bad") }, POLICY).await?;
         kill_in_each_state(lab).await?;
         wait_until_settled(lab, &serving).await?;
         ensure!(service(&lab.status().await?, WEB)?["quarantine"][0].is_object(), "it is not quarantined");
-        begin_on(lab, WEB, &slow("good")?, POLICY).await?;
+        start_rollout_on(lab, WEB, &slow_recipe("good")?, POLICY).await?;
         let hit = kill_in_each_state(lab).await?;
         ensure!(hit.len() >= 4, "killed only in {hit:?}");
         wait_until_settled(lab, "good").await?;
@@ -175,10 +175,10 @@ async fn single_host_behind_nlb_survives_crashes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fixed_health_port_holds_and_scale_in_drains_second_port() -> Result<()> {
+async fn second_port_needs_health_check_and_drains_on_scale_in() -> Result<()> {
     run_with_layout(layout(BalancerKind::Application), async |lab: &mut Lab| {
-        lab.cloud.put_group(WEB, &GroupOptions { health_port: Some(SERVICE), ..group() }).await?;
-        begin_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
+        lab.cloud.put_group(WEB, &GroupOptions { health_port: Some(SERVICE_PORT), ..group() }).await?;
+        start_rollout_on(lab, WEB, &Recipe::good("second"), POLICY).await?;
         lab.wait("a hold", async |lab: &Lab| Ok(lab.status().await?.to_string().contains("traffic-port")))
             .await?;
         lab.cloud.put_group(WEB, &group()).await?;
@@ -187,7 +187,7 @@ async fn fixed_health_port_holds_and_scale_in_drains_second_port() -> Result<()>
         scale_in::make_group(lab).await?;
         scale_in::add_to_group(lab, 0).await?;
         let never = Recipe { bad: Some(Bad::Health), ..Recipe::good("never") };
-        begin_on(lab, WEB, &never, "[deadlines]\nhealthy = \"1h\"\n").await?;
+        start_rollout_on(lab, WEB, &never, "[deadlines]\nhealthy = \"1h\"\n").await?;
         wait_for_state(lab, |(step, _)| step == Some(Step::Probing)).await?;
         lab.cloud.scale_in(&instance(lab.hosts[0].number)).await?;
         lab.wait("the drain of the second port", async |lab: &Lab| {

@@ -1,4 +1,4 @@
-//! `deployinator setup` on hosts as providers make them, and after interruptions.
+//! `deployinator setup` on hosts with typical cloud images, and after interruptions.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -7,7 +7,7 @@ use tests::poll_until;
 
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -43,17 +43,17 @@ async fn setup_finishes_after_an_interruption_at_every_step() -> Result<()> {
         fs::set_permissions(ssh, fs::Permissions::from_mode(0o755))?;
         let steps =
             interrupt(user, &format!("h1 --service web --port 8080 --domain {DOMAIN} --install")).await?;
-        contains(
+        assert_contains(
             &steps,
             &["copying the programs", "installing caddy", "configuring Caddy", "starting the agent"],
         )?;
-        contains(&user.cli("policy show web", 0).await?, &["together"])?;
+        assert_contains(&user.cli("policy show web", 0).await?, &["together"])?;
 
         fs::write(user.home.join("prod.env"), "KEY=value")?;
         user.cli("secrets import prod.env", 0).await?;
         release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
-        contains(&interrupt(user, "h2").await?, &["h2: starting the agent"])?;
+        assert_contains(&interrupt(user, "h2").await?, &["h2: starting the agent"])?;
         let has_secret = async || {
             user.cli("run --host h2 -- printenv KEY", 0).await.ok().filter(|it| it.contains("value"))
         };
@@ -73,9 +73,9 @@ async fn interrupt(user: &Workstation, arguments: &str) -> Result<String> {
         let command = format!(
             "rm -f connections; deployinator setup {arguments} > output 2>&1 || echo \"code $?\"; cat output"
         );
-        let output = user.follow(&command, 0).await?;
+        let output = user.run_script(&command, 0).await?;
         if !output.contains("code 137") {
-            contains(&output, &["is ready"])?;
+            assert_contains(&output, &["is ready"])?;
             return Ok(fs::read_to_string(steps)?);
         }
     }
@@ -91,12 +91,12 @@ async fn setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
         }
         let first =
             format!("h1 --address 10.88.0.1 --service web --port 8080 --domain {DOMAIN} {ACME} --install");
-        contains(
+        assert_contains(
             &user.setup(&first, 5).await?,
             &["have no caddy", "caddy-stable.list", "no host was changed"],
         )?;
         user.shell(0, &format!("mv /root/sources.list /etc/apt{FIRST_BOOT_UPDATE}"))?;
-        contains(
+        assert_contains(
             &user.setup(&first, 0).await?,
             &["another program that uses apt", "cannot reach 10.88.0.1"],
         )?;
@@ -106,14 +106,14 @@ async fn setup_copes_with_a_private_network_and_a_first_boot() -> Result<()> {
         fs::write(user.home.join("env.toml"), "service.web.environment_files = ['/etc/web.env']")?;
         user.cli("hosts configure env.toml", 0).await?;
         let second = "setup h2 --address 10.88.0.2 --install";
-        contains(&user.cli(second, 1).await?, &["have no runc", "h2 lacks /etc/web.env"])?;
+        assert_contains(&user.cli(second, 1).await?, &["have no runc", "h2 lacks /etc/web.env"])?;
         user.shell(1, "test ! -e /etc/web.env; echo A=b > /etc/web.env")?;
         user.cli(second, 0).await?;
 
         release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
         for host in ["h1", "h2"] {
-            contains(
+            assert_contains(
                 &user.cli(&format!("run --host {host} -- printenv DEPLOYINATOR_HOST"), 0).await?,
                 &[host],
             )?;

@@ -6,22 +6,22 @@ use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 use fakeaws::GroupOptions;
 
-use super::{POLICY, expect, run_with_layout};
+use super::{POLICY, push_expecting, run_with_layout};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     traffic::{Traffic, TrafficReport},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_without_a_drain() -> Result<()> {
     let group = GroupOptions { deregistration_delay: Duration::ZERO, ..instances() };
-    let services = vec![ServiceConfig::behind(WEB, SERVICE, group)];
+    let services = vec![ServiceConfig::behind(WEB, SERVICE_PORT, group)];
     run_with_layout(Layout { services, ..Layout::default() }, async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let path = lab.release(&Recipe::good("undrained"))?;
         let began = Instant::now();
-        expect(lab, &path, POLICY, 0).await?;
+        push_expecting(lab, &path, POLICY, 0).await?;
         let TrafficReport { by_fakeaws, by_haproxy, .. } =
             traffic.stop(lab, "no drain", began.elapsed()).await?;
         for (balancer, totals) in [("fakeaws", by_fakeaws), ("HAProxy", by_haproxy)] {

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
 
-use super::{completed, run_unbooted};
+use super::{wait_for_release, run_unbooted};
 use crate::{
     fleet::{Lab, WEB},
     layout::{Layout, ServiceConfig},
@@ -29,7 +29,7 @@ async fn publish(lab: &Lab, name: &str) -> Result<()> {
 pub(super) async fn history(lab: &Lab) -> Result<Vec<Value>> {
     let output = lab.run_cli(&["history", "--service", WEB, "--output", "json"]).await?;
     let page: Value = serde_json::from_slice(&output.stdout).context("read the history")?;
-    page["rollouts"].as_array().cloned().context("rollouts")
+    page["rollouts"].as_array().cloned().context("missing rollouts")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -51,7 +51,7 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     for host in 0..hosts {
         lab.boot(host)?;
     }
-    completed(lab, "release-1").await?;
+    wait_for_release(lab, "release-1").await?;
     println!(
         "figures: first boot: {hosts} hosts, {:.1} s from switched on to in service",
         began.elapsed().as_secs_f64()
@@ -72,7 +72,7 @@ async fn boot_and_roll(lab: &mut Lab) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     publish(lab, "release-2").await?;
-    completed(lab, "release-2").await?;
+    wait_for_release(lab, "release-2").await?;
     traffic.verify(lab, "by the channel", hosts - 1, began.elapsed()).await?;
     ensure!(history(lab).await?.len() == 2, "expected one rollout for each channel update");
     Ok(())

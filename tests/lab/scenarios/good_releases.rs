@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime};
 use anyhow::{Result, ensure};
 use demo::releases::Recipe;
 
-use super::{POLICY, SOAK, TWO_SLOTS, expect, run_scenario};
+use super::{POLICY, SOAK, TWO_SLOTS, push_expecting, run_scenario};
 use crate::{fleet::Lab, overhead::TimeBreakdown, traffic::Traffic};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -17,7 +17,7 @@ async fn rollouts_keep_capacity_and_fail_no_request() -> Result<()> {
             let pushed = SystemTime::now();
             let began = Instant::now();
             let migrations = lab.builder.migrations();
-            expect(lab, &path, policy, 0).await?;
+            push_expecting(lab, &path, policy, 0).await?;
             let took = began.elapsed();
             if slots == 1 {
                 println!("{}", TimeBreakdown::of(lab, pushed, SOAK).await?.figures(name, took));

@@ -11,7 +11,7 @@ use tests::poll_until;
 
 use crate::{
     https::{ACME, DOMAIN, Internet, MISDIRECTED_DOMAIN, leftovers, point_to, release},
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -28,71 +28,71 @@ async fn bare_host_serves_https_through_rollouts() -> Result<()> {
         let bare = user.snapshot()?;
         let internet = Internet::start(user, 0).await?;
         let base = "h1 --service web --port 8080 --probe /";
-        contains(
+        assert_contains(
             &user.setup(&format!("{base} --domain no.example.com --install"), 5).await?,
             &["no address in DNS"],
         )?;
         let command = format!("{base} --domain {DOMAIN} {ACME}");
-        contains(&user.setup(&command, 5).await?, &["it lacks caddy", "--install"])?;
-        contains(
+        assert_contains(&user.setup(&command, 5).await?, &["it lacks caddy", "--install"])?;
+        assert_contains(
             &user.setup(&format!("{command} --install --dry-run"), 0).await?,
             &["install the package caddy"],
         )?;
         ensure!(user.snapshot()? == bare, "a host was changed");
 
         let output = user.setup(&format!("{command} --install"), 0).await?;
-        contains(&output, &["has a certificate from", "Pebble"])?;
+        assert_contains(&output, &["has a certificate from", "Pebble"])?;
         ensure!(!output.contains("warning"), "the configuration has warnings");
         ensure!(!user.shell(0, "ss -Hltn")?.contains(":2019"), "Caddy's admin endpoint is public");
-        contains(&internet.get(SITE)?, &["Down for maintenance", " 503"])?;
+        assert_contains(&internet.get(SITE)?, &["Down for maintenance", " 503"])?;
         for name in ["one", "two", "three"] {
             release(user, name, Some(&manifest(8080)))?;
         }
         user.cli("push ./one --wait", 0).await?;
         ensure!(internet.get(&format!("http://{DOMAIN}/"))? == "one 200");
 
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         for name in ["two", "three"] {
             user.cli(&format!("push ./{name} --wait"), 0).await?;
             ensure!(internet.get(SITE)? == format!("{name} 200"));
         }
         fs::write(user.home.join("page.html"), "Back at noon")?;
         user.setup("--maintenance-page page.html", 0).await?;
-        visitors.check("two rollouts on one host", 0)?;
-        drop(visitors);
+        load.check("two rollouts on one host", 0)?;
+        drop(load);
 
         user.cli("stop web --reason test --yes --wait", 0).await?;
         ensure!(internet.get(SITE)? == "Back at noon 503");
         user.cli("start web --wait", 0).await?;
         ensure!(internet.get(SITE)? == "three 200");
 
-        let astray = user.setup(&format!("--domain {DOMAIN},{MISDIRECTED_DOMAIN}"), 1).await?;
-        contains(
-            &astray,
-            &["which h1 does not have", "astray.example.com has no certificate", "10.77.0.1:"],
+        let misdirected = user.setup(&format!("--domain {DOMAIN},{MISDIRECTED_DOMAIN}"), 1).await?;
+        assert_contains(
+            &misdirected,
+            &["which h1 does not have", "misdirected.example.com has no certificate", "10.77.0.1:"],
         )?;
         user.shell(0, "systemctl stop caddy")?;
-        contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
+        assert_contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
         user.setup(&format!("--domain {DOMAIN} --front h1"), 0).await?;
         uninstall_keeps_data_by_default(user).await
     })
     .await
 }
 
-async fn revocation_outlasts_setup(user: &Workstation) -> Result<()> {
+async fn assert_setup_keeps_revocation(user: &Workstation) -> Result<()> {
     let file = user.home.join("prod.env");
     std::fs::write(&file, "KEY=value")?;
     user.cli(&format!("secrets import {} --service web", file.display()), 0).await?;
     user.cli("secrets revoke h1 --service web", 0).await?;
-    contains(&user.setup("h1 --service web", 1).await?, &["not ready", "h1 has no grant"])?;
-    contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
+    assert_contains(&user.setup("h1 --service web", 1).await?, &["not ready", "h1 has no grant"])?;
+    assert_contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
 }
 
 async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
     const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
     user.shell(0, &format!("touch {UPLOAD}"))?;
-    contains(&user.over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
-    contains(
+    assert_contains(&user.over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
+    assert_contains(
         &user.over_ssh("hosts uninstall --all --yes", 0).await?,
         &["h1 keeps /var/lib/deployinator/data"],
     )?;
@@ -106,12 +106,12 @@ async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
 
     user.setup("h1 --service web", 0).await?;
     user.shell(0, &format!("test -e {UPLOAD}"))?;
-    revocation_outlasts_setup(user).await?;
+    assert_setup_keeps_revocation(user).await?;
     const MOUNTS: &str = "'/var/lib/deployinator/data/web/disk 1' /var/lib/deployinator/backups";
     let mount = r#"mkdir "$folder" && mount --bind /tmp/disk "$folder""#;
     user.shell(0, &format!("mkdir -p /tmp/disk/photos && for folder in {MOUNTS}; do {mount}; done"))?;
     let output = user.over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
-    contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
+    assert_contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
     user.shell(
         0,
         &format!("rmdir /tmp/disk/photos && umount {MOUNTS} && find /var/lib/deployinator -mindepth 1 -type d -delete"),
@@ -123,12 +123,12 @@ async fn uninstall_keeps_data_by_default(user: &Workstation) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_is_added_to_an_existing_caddy() -> Result<()> {
-    const OWN: &str =
+    const EXISTING_CADDYFILE: &str =
         "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
     run_scenario(2, async |user: &mut Workstation| {
         let user = &*user;
         let internet = Internet::start(user, 1).await?;
-        install_recent_caddy(user, 1, OWN)?;
+        install_recent_caddy(user, 1, EXISTING_CADDYFILE)?;
         let blog = || user.shell(1, "curl -sS --noproxy '*' -H 'Host: blog.example.com' http://127.0.0.1/");
         user.setup("h1 h2 --service web", 0).await?;
         release(user, "one", Some(&manifest(8080)))?;
@@ -136,29 +136,29 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
         user.cli("push ./one --wait", 0).await?;
 
         let installed = user.snapshot()?;
-        contains(&user.setup(&format!("--domain www.{DOMAIN} {ACME}"), 1).await?, &["Caddy rejects", "its old Caddy configuration again"])?;
-        ensure!(user.snapshot()? == installed && user.shell(1, "cat /etc/caddy/Caddyfile")? == OWN);
+        assert_contains(&user.setup(&format!("--domain www.{DOMAIN} {ACME}"), 1).await?, &["Caddy rejects", "its old Caddy configuration again"])?;
+        ensure!(user.snapshot()? == installed && user.shell(1, "cat /etc/caddy/Caddyfile")? == EXISTING_CADDYFILE);
 
         let output = user.setup(&format!("--domain {DOMAIN} {ACME}"), 0).await?;
-        contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
+        assert_contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
         ensure!(internet.get(SITE)? == "one 200" && blog()? == "blog");
-        contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 1"])?;
-        contains(&user.over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
+        assert_contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 1"])?;
+        assert_contains(&user.over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
 
-        let visitors = internet.visitors();
-        contains(&user.cli("push ./moved --wait", 5).await?, &["deployinator setup --service web --port 9000"])?;
+        let load = internet.start_load();
+        assert_contains(&user.cli("push ./moved --wait", 5).await?, &["deployinator setup --service web --port 9000"])?;
         user.setup("--service web --port 9000", 0).await?;
-        visitors.check("a new port", 1)?;
+        load.check("a new port", 1)?;
         user.cli("push ./moved --wait", 0).await?;
-        visitors.check("the rollout to the new port", 0)?;
-        drop(visitors);
+        load.check("the rollout to the new port", 0)?;
+        drop(load);
         ensure!(internet.get(SITE)? == "moved 200" && user.shell(0, "ss -Hltn")?.contains(":9000"));
 
         user.shell(0, "nft 'add table inet f; add chain inet f c { type filter hook input priority 0; }; add rule inet f c tcp dport 8079 drop'")?;
-        contains(&user.setup("--service web", 1).await?, &["cannot reach port 8079 of h1"])?;
+        assert_contains(&user.setup("--service web", 1).await?, &["cannot reach port 8079 of h1"])?;
 
         user.setup("--no-domain", 0).await?;
-        ensure!(user.shell(1, "cat /etc/caddy/Caddyfile")? == OWN && blog()? == "blog");
+        ensure!(user.shell(1, "cat /etc/caddy/Caddyfile")? == EXISTING_CADDYFILE && blog()? == "blog");
         user.cli("restart web --wait", 0).await.map(drop)
     })
     .await
@@ -167,7 +167,7 @@ async fn site_is_added_to_an_existing_caddy() -> Result<()> {
 /// Gives a host Debian's unit, with a Caddy of 2.9 or later.
 fn install_recent_caddy(user: &Workstation, host: usize, caddyfile: &str) -> Result<()> {
     let path = env::var_os("LAB_PATH_WITH_CADDY")
-        .context("LAB_PATH_WITH_CADDY is not set: run this by `cargo lab`")?;
+        .context("LAB_PATH_WITH_CADDY is not set: run this with `cargo lab`")?;
     let recent = env::split_paths(&path)
         .map(|folder| folder.join("caddy"))
         .find(|it| it.is_file())
@@ -188,35 +188,35 @@ async fn front_host_uninstalls_only_after_its_site_moves() -> Result<()> {
         release(user, "one", None)?;
         user.cli("push ./one --wait", 0).await?;
 
-        contains(&user.setup("--no-front h1", 5).await?, &["the only host that serves"])?;
+        assert_contains(&user.setup("--no-front h1", 5).await?, &["the only host that serves"])?;
         let firewall = |rule: &str| {
             let chain = "add table inet f; add chain inet f c { type filter hook input priority 0; }; flush chain inet f c";
             user.shell(1, &format!("nft '{chain}; add rule inet f c {rule}'"))
         };
         let command = format!("--domain {DOMAIN} --front h2 --install");
         firewall("tcp dport 80 reject with tcp reset")?;
-        contains(&user.setup(&format!("{command} --dry-run"), 0).await?, &["allow TCP port 80 from h1 on h2"])?;
-        contains(&user.setup("--front h2 --install", 5).await?, &["allow TCP port 80 from h1 on h2", "no host was changed"])?;
+        assert_contains(&user.setup(&format!("{command} --dry-run"), 0).await?, &["allow TCP port 80 from h1 on h2"])?;
+        assert_contains(&user.setup("--front h2 --install", 5).await?, &["allow TCP port 80 from h1 on h2", "no host was changed"])?;
 
         // h2 cannot reach the CA.
         firewall("accept")?;
         user.shell(1, "nft 'add chain inet f o { type filter hook output priority 0; }; add rule inet f o tcp dport 14000 reject'")?;
         for _ in 0..2 {
-            contains(&user.setup(&format!("{command} --timeout 20s"), 1).await?, &["has no certificate on h2"])?;
+            assert_contains(&user.setup(&format!("{command} --timeout 20s"), 1).await?, &["has no certificate on h2"])?;
         }
-        contains(&user.setup(&command, 1).await?, &["2 have failed in the last hour", "systemctl reload caddy"])?;
-        contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
+        assert_contains(&user.setup(&command, 1).await?, &["2 have failed in the last hour", "systemctl reload caddy"])?;
+        assert_contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
 
         // The domain still points only to h1.
         user.shell(1, "nft delete table inet f; systemctl reload caddy")?;
         poll_until("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
         point_to(user, &[0, 1])?;
-        contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
-        contains(&user.setup("--no-front h1", 5).await?, &["still points to it"])?;
+        assert_contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
+        assert_contains(&user.setup("--no-front h1", 5).await?, &["still points to it"])?;
         point_to(user, &[1])?;
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         user.over_ssh("hosts uninstall h1 --yes", 0).await?;
-        visitors.check("the old front host uninstalled", 1)
+        load.check("the old front host uninstalled", 1)
     })
     .await
 }
@@ -232,9 +232,9 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
         };
         let command = format!("h1 h2 --service web --port 8080 --probe / --domain {DOMAIN} {ACME} --install");
         firewall("tcp dport 8080 drop")?;
-        contains(&user.setup(&command, 5).await?, &["cannot reach port 8080 of h2", "no host was changed"])?;
+        assert_contains(&user.setup(&command, 5).await?, &["cannot reach port 8080 of h2", "no host was changed"])?;
         firewall("tcp dport 8180 reject")?;
-        contains(&user.setup(&command, 0).await?, &["cannot reach port 8180 of h2", "no blue-green", "--fast"])?;
+        assert_contains(&user.setup(&command, 0).await?, &["cannot reach port 8180 of h2", "no blue-green", "--fast"])?;
         ensure!(!user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?.contains("8180"));
         for name in ["one", "two"] {
             release(user, name, None)?;
@@ -247,20 +247,20 @@ async fn closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()
             ensure!(internet.post(SITE)? == "one 200");
         }
         firewall("accept")?;
-        contains(&internet.post(&format!("{SITE}cut"))?, &[" 503"])?;
+        assert_contains(&internet.post(&format!("{SITE}cut"))?, &[" 503"])?;
         ensure!(user.cli("logs web", 0).await?.matches("cut off").count() == 1, "the POST was repeated");
 
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         user.setup("--service web --fast", 0).await?;
-        visitors.check("setup --fast", 1)?;
-        contains(&user.cli("push ./two --wait", 0).await?, &["starting: beside", "web is live"])?;
+        load.check("setup --fast", 1)?;
+        assert_contains(&user.cli("push ./two --wait", 0).await?, &["starting: beside", "web is live"])?;
         user.cli("rollback --urgent --wait", 0).await?;
         ensure!(internet.get(SITE)? == "one 200");
-        visitors.check("an update and a rollback", 0)?;
+        load.check("an update and a rollback", 0)?;
 
         firewall("tcp dport 8181 drop")?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
-        contains(&user.over_ssh("hosts configure scale.toml", 0).await?, &["warning", "cannot reach port 8181 of h2"])
+        assert_contains(&user.over_ssh("hosts configure scale.toml", 0).await?, &["warning", "cannot reach port 8181 of h2"])
     })
     .await
 }

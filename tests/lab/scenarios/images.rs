@@ -14,7 +14,7 @@ use tests::{code_block, code_blocks, poll_until};
 use crate::{
     https::Internet,
     net,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -39,9 +39,9 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
         write_project(user)?;
         let base = user.home.join("base").display().to_string();
         net::run(&[SMALL_ROOT, &base])?;
-        user.follow(&format!("docker import {base} base"), 0).await?;
-        let step = async |heading, code| user.follow(code_block(PAGE, heading)?, code).await;
-        let shows = async |title: &str| {
+        user.run_script(&format!("docker import {base} base"), 0).await?;
+        let step = async |heading, code| user.run_script(code_block(PAGE, heading)?, code).await;
+        let wait_for_title = async |title: &str| {
             let has_shipped = |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
             poll_until(&format!("the site says {title}"), async || {
                 internet.get(SITE).ok().filter(has_shipped)
@@ -49,19 +49,19 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
             .await
         };
 
-        contains(&step("Set up the hosts", 0).await?, &["h1: installing runc", "h3: installing runc"])?;
+        assert_contains(&step("Set up the hosts", 0).await?, &["h1: installing runc", "h3: installing runc"])?;
         step("Deploy", 0).await?;
-        shows("Shop").await?;
-        let visitors = internet.visitors();
-        contains(&step("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
-        shows("Better shop").await?;
+        wait_for_title("Shop").await?;
+        let load = internet.start_load();
+        assert_contains(&step("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
+        wait_for_title("Better shop").await?;
         Database::query("SELECT note FROM orders")?;
-        contains(&step("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
-        shows("Better shop").await?;
+        assert_contains(&step("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
+        wait_for_title("Better shop").await?;
         step("Roll back", 0).await?;
-        shows("Shop").await?;
-        visitors.check("an update, a bad image and a rollback", 0)?;
-        drop(visitors);
+        wait_for_title("Shop").await?;
+        load.check("an update, a bad image and a rollback", 0)?;
+        drop(load);
 
         let worker = || user.shell(2, "pgrep -xf 'python3 shop.py work'");
         let before = worker()?;
@@ -81,7 +81,7 @@ fn write_project(user: &Workstation) -> Result<()> {
     let project = user.home.join("shop");
     fs::create_dir(&project)?;
     for text in code_blocks(PAGE, "The project") {
-        let name = text.lines().next().and_then(|line| line.strip_prefix("# ")).context("a file's name")?;
+        let name = text.lines().next().and_then(|line| line.strip_prefix("# ")).context("missing file name")?;
         fs::write(project.join(name), text)?;
     }
     fs::write(user.home.join("prod.env"), format!("DATABASE_URL={}\n", Database::url()))?;

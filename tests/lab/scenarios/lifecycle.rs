@@ -8,9 +8,9 @@ use serde_json::Value;
 use tests::poll_until;
 
 use crate::{
-    https::{ACME, DOMAIN, Internet, Visitors, leftovers, release},
+    https::{ACME, DOMAIN, Internet, SiteLoad, leftovers, release},
     net,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -39,34 +39,34 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
         let pids = service_pids(user)?;
         user.setup(&format!("--domain {DOMAIN} {ACME} --install"), 0).await?;
 
-        let visitors = internet.visitors();
-        configure(user, &visitors).await?;
-        upgrade(user, &visitors).await?;
-        renew(user, &visitors).await?;
+        let load = internet.start_load();
+        configure(user, &load).await?;
+        upgrade(user, &load).await?;
+        renew(user, &load).await?;
         ensure!(service_pids(user)? == pids, "a service was restarted");
 
         user.setup("h4", 0).await?;
         user.shell(3, "test -e /etc/deployinator/site.toml")?;
-        contains(
+        assert_contains(
             &user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?,
             &[&format!("{}:8080", net::address(4))],
         )?;
-        visitors.check("a new host", 1)?;
+        load.check("a new host", 1)?;
         user.cli("push ./two --wait", 0).await?;
-        visitors.check("a rollout on four hosts", 0)?;
+        load.check("a rollout on four hosts", 0)?;
 
         // From four hosts to one, so that the voters shrink from three to one, and the last host starts to overlap.
-        contains(&user.over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?, &["h3 is drained"])?;
+        assert_contains(&user.over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?, &["h3 is drained"])?;
         user.over_ssh("hosts uninstall h2 h3 h4 --yes --delete-data", 0).await?;
-        visitors.check("three hosts uninstalled", 1)?;
+        load.check("three hosts uninstalled", 1)?;
         ensure!(
             !user
                 .shell(0, "cat /etc/caddy/deployinator/web.caddy /etc/deployinator/*.toml")?
                 .contains("10.77.1.2")
         );
         user.cli("restart web --wait", 0).await?;
-        visitors.check("a restart on the last host", 0)?;
-        drop(visitors);
+        load.check("a restart on the last host", 0)?;
+        drop(load);
 
         user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
         for host in 0..4 {
@@ -79,10 +79,10 @@ async fn fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
     .await
 }
 
-async fn configure(user: &Workstation, visitors: &Visitors) -> Result<()> {
+async fn configure(user: &Workstation, load: &SiteLoad) -> Result<()> {
     fs::write(user.home.join("site.toml"), "[metrics]\nlisten = '127.0.0.1:7401'\n")?;
     let before = user.snapshot()?;
-    contains(
+    assert_contains(
         &user.over_ssh("hosts configure site.toml --dry-run", 0).await?,
         &["h1, h2, h3:", "+ metrics.listen"],
     )?;
@@ -91,37 +91,37 @@ async fn configure(user: &Workstation, visitors: &Visitors) -> Result<()> {
     for host in 0..3 {
         user.shell(host, "curl -fsS --noproxy '*' http://127.0.0.1:7401/metrics")?;
     }
-    visitors.check("a new configuration", 0)
+    load.check("a new configuration", 0)
 }
 
-async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
+async fn upgrade(user: &Workstation, load: &SiteLoad) -> Result<()> {
     failed_upgrade(user).await?;
     let downgrade =
         format!("hosts upgrade --programs {}", Released::LAST.agent()?.with_file_name("").display());
     user.over_ssh("hosts upgrade --host h3", 0).await?;
-    contains(&user.over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
-    contains(
+    assert_contains(&user.over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
+    assert_contains(
         &user.over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
         &["h3 runs deployinatord 0.4.0"],
     )?;
 
-    let leader = cluster(user).await?["leader"].as_str().context("a leader")?.to_owned();
+    let leader = cluster(user).await?["leader"].as_str().context("missing leader")?.to_owned();
     let output = user.over_ssh("hosts upgrade", 0).await?;
     let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
-    contains(last, &[&format!("{leader} (the leader)")])?;
+    assert_contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
     poll_until("the fleet level rises", async || {
         (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level)).then_some(())
     })
     .await?;
     let upgraded = user.snapshot()?;
-    contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
+    assert_contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
     ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
 
     let output = user.over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
-    contains(&output, &["cannot run in this fleet, which is at level"])?;
+    assert_contains(&output, &["cannot run in this fleet, which is at level"])?;
     ensure!(user.snapshot()? == upgraded, "a refused run made changes");
-    visitors.check("an upgrade, a downgrade and a failed upgrade", 0)
+    load.check("an upgrade, a downgrade and a failed upgrade", 0)
 }
 
 /// On h2, only the old agent comes up.
@@ -133,7 +133,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
         1,
         &format!("mkdir -p {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
     )?;
-    contains(
+    assert_contains(
         &user.over_ssh("hosts upgrade --host h2", 1).await?,
         &["the agent exited", "its old programs again"],
     )?;
@@ -143,7 +143,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
     user.shell(1, &format!("rm {DROP_IN}/fail.conf; systemctl daemon-reload")).map(drop)
 }
 
-async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
+async fn renew(user: &Workstation, load: &SiteLoad) -> Result<()> {
     let key = || user.shell(0, "cat /etc/deployinator/tls/tls.key");
     let stored = user.home.join(FOLDER).join("hosts/h1");
     let old = key()?;
@@ -165,11 +165,11 @@ async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
     ensure!(fs::read(stored.join("tls.crt"))? != recipe, "without ./ca, the CA of setup is used");
     fs::copy(stored.join("tls.crt"), &on_host)?;
     poll_until("the notice ends", async || (!mismatch().await?).then_some(())).await?;
-    visitors.check("new certificates", 0)
+    load.check("new certificates", 0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
+async fn failed_configure_restores_the_previous_file() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
         let user = &*user;
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
@@ -185,7 +185,7 @@ async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
             ("people.bob.role = 'viewer'", "h2: check the configuration"),
         ] {
             write(text)?;
-            contains(&user.over_ssh("hosts configure mine.toml", 5).await?, &[cause, "no host was changed"])?;
+            assert_contains(&user.over_ssh("hosts configure mine.toml", 5).await?, &[cause, "no host was changed"])?;
         }
         ensure!(user.snapshot()? == before, "a host was changed");
         user.shell(1, "mv /root/tls.key /etc/deployinator/tls/")?;
@@ -204,7 +204,7 @@ async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
         )?;
         write("metrics.listen = '127.0.0.1:7401'")?;
         let output = user.over_ssh("hosts configure mine.toml", 1).await?;
-        contains(&output, &["h2 has its old configuration again", "these keep the new one: h1"])?;
+        assert_contains(&output, &["h2 has its old configuration again", "these keep the new one: h1"])?;
         ensure!(file(1).as_deref() == Some("service.web.run = false") && file(2).is_none());
         user.shell(1, "deployinator cluster show")?;
 
@@ -212,7 +212,7 @@ async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
         ensure!((0..3).all(|host| file(host).is_none()));
 
         user.shell(2, "mv /usr/local/bin/deployinator* /usr/bin/")?;
-        contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 keeps", "from a package"])?;
+        assert_contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 keeps", "from a package"])?;
         user.shell(2, "test ! -e /usr/local/bin/deployinatord")?;
         hand_over(user).await
     })
@@ -221,45 +221,45 @@ async fn host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
 
 /// Adds bob, who takes over the fleet and removes ann.
 async fn hand_over(user: &Workstation) -> Result<()> {
-    contains(&user.over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
-    let request = user.cli_of("bob", "people join", 0).await?;
-    let command = request.split('`').find_map(|it| it.strip_prefix("deployinator ")).context("a command")?;
+    assert_contains(&user.over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
+    let request = user.cli_as("bob", "people join", 0).await?;
+    let command = request.split('`').find_map(|it| it.strip_prefix("deployinator ")).context("missing command in the output")?;
     user.over_ssh(command, 0).await?;
     let invitation = format!("{FOLDER}/people/bob/prod-bob.json");
     ensure!(!fs::read_to_string(user.home.join(&invitation))?.contains("PRIVATE"));
-    contains(&user.cli_of("eve", &format!("people join {invitation}"), 5).await?, &["not on this machine"])?;
-    user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
-    contains(&user.cli_of("bob", "whoami", 0).await?, &["bob", "deployer"])?;
+    assert_contains(&user.cli_as("eve", &format!("people join {invitation}"), 5).await?, &["not on this machine"])?;
+    user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
+    assert_contains(&user.cli_as("bob", "whoami", 0).await?, &["bob", "deployer"])?;
 
     user.cli("ca person ci", 0).await?;
     let as_job = format!("whoami --tls {FOLDER}/people/ci");
-    contains(&user.cli(&as_job, 5).await?, &["ask an admin"])?;
+    assert_contains(&user.cli(&as_job, 5).await?, &["ask an admin"])?;
     user.over_ssh("people add ci --role viewer", 0).await?;
-    contains(&user.cli(&as_job, 0).await?, &["ci, viewer"])?;
+    assert_contains(&user.cli(&as_job, 0).await?, &["ci, viewer"])?;
 
     user.over_ssh("people add bob --role deployer --service web", 0).await?;
     let changed = user.over_ssh("people add bob --role operator", 0).await?;
-    contains(&changed, &["role operator of web", "before: deployer of web"])?;
+    assert_contains(&changed, &["role operator of web", "before: deployer of web"])?;
     user.over_ssh("people add bob --role admin --all-services", 0).await?;
-    contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
-    user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
-    contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
-    user.cli_of("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
-    contains(&user.cli_of("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
+    assert_contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
+    user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
+    assert_contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
+    user.cli_as("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
+    assert_contains(&user.cli_as("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
     let takeover = format!("fleets add prod --from {FOLDER}");
     let folder = user.home.join("bob").join(FOLDER);
     fs::create_dir_all(&folder)?;
     let lock = fs::File::create(folder.join("lock"))?;
     lock.lock()?;
-    contains(&user.cli_of("bob", &takeover, 5).await?, &["another command"])?;
+    assert_contains(&user.cli_as("bob", &takeover, 5).await?, &["another command"])?;
     ensure!(!folder.join("ca").exists(), "a refused takeover has changed the folder");
     lock.unlock()?;
-    user.cli_of("bob", &takeover, 0).await?;
-    user.cli_of("bob", &format!("people remove ann {SSH}"), 0).await?;
-    let people = user.cli_of("bob", &format!("people list {SSH}"), 0).await?;
+    user.cli_as("bob", &takeover, 0).await?;
+    user.cli_as("bob", &format!("people remove ann {SSH}"), 0).await?;
+    let people = user.cli_as("bob", &format!("people list {SSH}"), 0).await?;
     ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");
-    contains(&user.cli_of("bob", "ban list", 0).await?, &["ann"])?;
-    contains(&user.cli("status", 5).await?, &["person ann is banned"])
+    assert_contains(&user.cli_as("bob", "ban list", 0).await?, &["ann"])?;
+    assert_contains(&user.cli("status", 5).await?, &["person ann is banned"])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -278,18 +278,18 @@ async fn uninstall_spares_a_replacement_and_works_without_a_majority() -> Result
 
         user.shell(old, "mkdir -p /var/lib/deployinator/data/share; mount -t tmpfs tmpfs /var/lib/deployinator/data/share; touch /var/lib/deployinator/data/share/file")?;
         let output = user.over_ssh(&format!("hosts uninstall root@{old_address} --yes --delete-data"), 0).await?;
-        contains(&output, &["keeps /var/lib/deployinator/data"])?;
+        assert_contains(&output, &["keeps /var/lib/deployinator/data"])?;
         user.shell(old, "test -e /var/lib/deployinator/data/share/file; test ! -e /usr/local/bin/deployinatord")?;
         ensure!(cluster(user).await?["hosts"].as_array().is_some_and(|hosts| hosts.len() == 2));
 
         user.shell(1 - old, "systemctl stop deployinatord")?;
-        user.hosts[1 - old].switch_off();
-        contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
+        user.hosts[1 - old].power_off();
+        assert_contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
         let left = leftovers(user, 2)?;
         ensure!(left.is_empty(), "{left}");
         ensure!(user.home.join(FOLDER).join("ca/ca.key").exists());
-        user.hosts[2].switch_off();
-        contains(&user.over_ssh("hosts uninstall --all --yes", 1).await?, &["no host was uninstalled"])?;
+        user.hosts[2].power_off();
+        assert_contains(&user.over_ssh("hosts uninstall --all --yes", 1).await?, &["no host was uninstalled"])?;
         Ok(())
     })
     .await

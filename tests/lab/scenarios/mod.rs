@@ -61,7 +61,7 @@ async fn run_with_layout(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) ->
     run_unbooted(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
-        expect(lab, &first, ALL_AT_ONCE, 0).await?;
+        push_expecting(lab, &first, ALL_AT_ONCE, 0).await?;
         run_ok(lab, &["policy", "set", &lab.policy(POLICY)?.display().to_string(), "--service", WEB]).await?;
         scenario(lab).await
     })
@@ -81,19 +81,19 @@ async fn run_unbooted(layout: Layout, scenario: impl AsyncFnOnce(&mut Lab) -> Re
 }
 
 /// Pushes a release, checks the exit code, and returns the output.
-async fn expect(lab: &Lab, path: &str, policy: &str, code: i32) -> Result<String> {
+async fn push_expecting(lab: &Lab, path: &str, policy: &str, code: i32) -> Result<String> {
     let (found, output) = lab.push(path, policy).await?;
-    ensure!(found == code, "the push of {path} ended with {found} instead of {code}: {output}");
+    ensure!(found == code, "the push of {path} exited with {found} instead of {code}: {output}");
     Ok(output)
 }
 
-/// Pushes without waiting for its end.
-async fn begin(lab: &Lab, name: &str) -> Result<()> {
-    begin_on(lab, WEB, &Recipe { start_ms: 1_500, ..Recipe::good(name) }, POLICY).await
+/// Pushes without waiting for the rollout.
+async fn start_rollout(lab: &Lab, name: &str) -> Result<()> {
+    start_rollout_on(lab, WEB, &Recipe { start_ms: 1_500, ..Recipe::good(name) }, POLICY).await
 }
 
-/// Pushes to this service without waiting for its end.
-async fn begin_on(lab: &Lab, service: &str, recipe: &Recipe, policy: &str) -> Result<()> {
+/// Pushes to this service without waiting for the rollout.
+async fn start_rollout_on(lab: &Lab, service: &str, recipe: &Recipe, policy: &str) -> Result<()> {
     let path = lab.release(recipe)?;
     let policy = lab.policy(policy)?.display().to_string();
     let output = lab.run_cli(&["push", &path, "--service", service, "--policy", &policy]).await?;
@@ -103,14 +103,14 @@ async fn begin_on(lab: &Lab, service: &str, recipe: &Recipe, policy: &str) -> Re
 
 /// A service's entry in the status.
 fn service<'a>(status: &'a Value, name: &str) -> Result<&'a Value> {
-    let services = status["services"].as_array().context("services")?;
+    let services = status["services"].as_array().context("missing services")?;
     services.iter().find(|service| service["service"] == name).with_context(|| format!("no service {name}"))
 }
 
 /// Whether the fleet counts this host as one of the service's.
 async fn has_host(lab: &Lab, id: &str) -> Result<bool> {
     let status = lab.status().await?;
-    let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
+    let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
     Ok(hosts.iter().any(|host| host["host"] == id))
 }
 
@@ -119,14 +119,14 @@ async fn wait_for_phase(lab: &Lab, phases: &[&str]) -> Result<usize> {
     let found = Cell::new(None);
     lab.wait(&format!("a host that is {}", phases.join(" or ")), async |lab: &Lab| {
         let status = lab.status().await?;
-        let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
+        let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
         let in_phase =
             |host: &Value| host["change"]["phase"].as_str().is_some_and(|phase| phases.contains(&phase));
         found.set(hosts.iter().position(in_phase));
         Ok(found.get().is_some())
     })
     .await?;
-    found.get().context("a host")
+    found.get().context("no host found")
 }
 
 /// Waits for a host that is out for its change.
@@ -135,18 +135,18 @@ async fn wait_for_holder(lab: &Lab) -> Result<usize> {
 }
 
 /// Waits until all hosts of the first service run a release and are in service.
-async fn completed(lab: &Lab, release: &str) -> Result<()> {
-    completed_on(lab, WEB, release).await
+async fn wait_for_release(lab: &Lab, release: &str) -> Result<()> {
+    wait_for_release_on(lab, WEB, release).await
 }
 
 /// Waits until all hosts of a service run a release and are in service.
-async fn completed_on(lab: &Lab, name: &str, release: &str) -> Result<()> {
+async fn wait_for_release_on(lab: &Lab, name: &str, release: &str) -> Result<()> {
     lab.wait(&format!("{release} everywhere"), async |lab: &Lab| {
         let status = lab.status().await?;
         let web = service(&status, name)?;
         let done =
             web["active"].is_null() && web["completed"].as_str().is_some_and(|id| id.contains(release));
-        let hosts = web["hosts"].as_array().context("hosts")?;
+        let hosts = web["hosts"].as_array().context("missing hosts")?;
         Ok(done
             && hosts.iter().all(|host| host["availability"] == "in" && host["current"] == web["completed"]))
     })
@@ -154,7 +154,7 @@ async fn completed_on(lab: &Lab, name: &str, release: &str) -> Result<()> {
 }
 
 /// Waits until the balancer reports a host healthy, even if its agent is partitioned.
-async fn in_service(lab: &Lab, host: usize) -> Result<()> {
+async fn wait_until_in_service(lab: &Lab, host: usize) -> Result<()> {
     let name = instance(lab.hosts[host].number);
     lab.wait(&format!("{name} in service"), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;

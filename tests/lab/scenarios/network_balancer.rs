@@ -9,7 +9,7 @@ use fakeaws::{BalancerKind, GroupOptions};
 use super::run_with_layout;
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     traffic::{Traffic, TrafficReport},
 };
 
@@ -24,7 +24,7 @@ fn layout(kind: BalancerKind) -> Layout {
     let group = GroupOptions { propagation: Duration::from_secs(1), ..instances() };
     Layout {
         hosts: 3,
-        services: vec![ServiceConfig::behind(WEB, SERVICE, group)],
+        services: vec![ServiceConfig::behind(WEB, SERVICE_PORT, group)],
         kind,
         lag: Some(LAG),
         long_ms: 500..=2_500,
@@ -61,7 +61,7 @@ async fn requests_fail_if_nlb_is_treated_as_alb() -> Result<()> {
         let began = Instant::now();
         roll(lab, "behind-alb").await?;
         let TrafficReport { by_fakeaws, by_haproxy, .. } =
-            traffic.stop(lab, "taken for an ALB", began.elapsed()).await?;
+            traffic.stop(lab, "treated as an ALB", began.elapsed()).await?;
         ensure!(by_fakeaws.failed == 0, "requests through the ALB failed: {:?}", by_fakeaws.reasons);
         ensure!(
             by_haproxy.failed > 0,

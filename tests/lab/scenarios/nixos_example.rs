@@ -158,7 +158,7 @@ async fn expect_version(lab: &Lab, engineer: &Engineer, group: &Group, version: 
     let status: Value = serde_json::from_str(&status).context("parse the status")?;
     for name in [WEB, "worker"] {
         let service = super::service(&status, name)?;
-        let hosts = service["hosts"].as_array().context("hosts")?;
+        let hosts = service["hosts"].as_array().context("missing hosts")?;
         let serving: BTreeSet<String> = hosts
             .iter()
             .filter(|host| host["availability"] == "in" && host["current"] == service["completed"])

@@ -11,16 +11,16 @@ use demo::releases::Recipe;
 use serde_json::Value;
 use tokio::{net::TcpStream, time::sleep};
 
-use super::{TWO_SLOTS, begin, completed, expect, in_service, run_scenario, wait_for_holder};
+use super::{TWO_SLOTS, start_rollout, wait_for_release, push_expecting, wait_until_in_service, run_scenario, wait_for_holder};
 use crate::{
-    fleet::{AGENT, Lab, WEB, instance},
+    fleet::{AGENT_PORT, Lab, WEB, instance},
     traffic::Traffic,
 };
 
 /// The status from the agents of these hosts, even if it is stale.
 async fn status_from(lab: &Lab, hosts: &[usize]) -> Result<Value> {
     let agents: Vec<String> =
-        hosts.iter().map(|host| format!("{}:{AGENT}", lab.hosts[*host].address)).collect();
+        hosts.iter().map(|host| format!("{}:{AGENT_PORT}", lab.hosts[*host].address)).collect();
     let mut command = lab.cli(&["status", "--output", "json"]);
     let running = command.env("DEPLOYINATOR_AGENTS", agents.join(",")).output();
     let output =
@@ -52,7 +52,7 @@ async fn leader_among(lab: &Lab, hosts: &[usize]) -> Result<usize> {
         Ok(found.get().is_some())
     })
     .await?;
-    found.get().context("a leader")
+    found.get().context("missing leader")
 }
 
 /// Waits for a hold that names the silent host: as a silent holder or, if its change is done, as unavailable.
@@ -60,7 +60,7 @@ async fn wait_for_hold_on(lab: &Lab, hosts: &[usize], silent: usize) -> Result<(
     let name = instance(number(lab, silent));
     lab.wait(&format!("a hold that names {name}"), async |lab: &Lab| {
         let status = status_from(lab, hosts).await?;
-        let holds = status["services"][0]["holds"].as_array().context("holds")?;
+        let holds = status["services"][0]["holds"].as_array().context("missing holds")?;
         let names = |hold: &Value| match hold["name"].as_str() {
             Some("host_silent") => hold["host"] == name.as_str(),
             Some("budget_spent") => hold["text"].as_str().is_some_and(|text| text.contains(&name)),
@@ -85,13 +85,13 @@ async fn wait_for_holder_except(lab: &Lab, leader: usize) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn isolated_leader_or_holder_holds_the_rollout() -> Result<()> {
+async fn rollout_waits_for_isolated_leader_or_slot_holder() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
         let all_hosts: Vec<usize> = (0..lab.hosts.len()).collect();
         let refused = lab.release(&Recipe::good("unheard"))?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        begin(lab, "cut-off").await?;
+        start_rollout(lab, "cut-off").await?;
         wait_for_holder(lab).await?;
         // Isolate the leader. The others elect a new one, which waits for it. The old one reports stale and refuses
         // pushes.
@@ -104,7 +104,7 @@ async fn isolated_leader_or_holder_holds_the_rollout() -> Result<()> {
         })
         .await?;
         let mut push = lab.cli(&["push", &refused, "--service", WEB, "--wait", "--timeout", "3s"]);
-        push.env("DEPLOYINATOR_AGENTS", format!("{}:{AGENT}", lab.hosts[leader].address));
+        push.env("DEPLOYINATOR_AGENTS", format!("{}:{AGENT_PORT}", lab.hosts[leader].address));
         let output = push.output().await.context("push to the isolated leader")?;
         ensure!(output.status.code() == Some(69), "the isolated leader accepted a push: {output:?}");
         wait_for_hold_on(lab, &rest, leader).await?;
@@ -115,9 +115,9 @@ async fn isolated_leader_or_holder_holds_the_rollout() -> Result<()> {
         let rest = all_but(lab, holder);
         lab.net.cut_off(number(lab, holder), &numbers(lab, &rest))?;
         wait_for_hold_on(lab, &rest, holder).await?;
-        in_service(lab, holder).await?;
+        wait_until_in_service(lab, holder).await?;
         lab.net.heal()?;
-        completed(lab, "cut-off").await?;
+        wait_for_release(lab, "cut-off").await?;
         traffic.verify(lab, "leader and holder cut off", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
@@ -129,7 +129,7 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
         let all_hosts: Vec<usize> = (0..lab.hosts.len()).collect();
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        begin(lab, "one-way").await?;
+        start_rollout(lab, "one-way").await?;
         wait_for_holder(lab).await?;
         // The leader can receive, but not send.
         let leader = leader_among(lab, &all_hosts).await?;
@@ -155,7 +155,7 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
         let status = lab.status().await?;
         ensure!(
             !status["services"][0]["active"].is_null(),
-            "the rollout is over before its leader's cable flaps"
+            "the rollout is over before its leader's link flaps"
         );
         for _ in 0..6 {
             lab.net.cut_off(number(lab, leader), &rest)?;
@@ -163,7 +163,7 @@ async fn one_way_and_flapping_links_fail_no_request() -> Result<()> {
             lab.net.heal()?;
             sleep(Duration::from_millis(700)).await;
         }
-        completed(lab, "one-way").await?;
+        wait_for_release(lab, "one-way").await?;
         traffic.verify(lab, "one way and flapping", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await
@@ -174,9 +174,9 @@ async fn frame_loss_fails_no_request() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        lab.net.lose(20)?;
+        lab.net.set_frame_loss(20)?;
         let lossy = lab.release(&Recipe::good("lossy"))?;
-        expect(lab, &lossy, TWO_SLOTS, 0).await?;
+        push_expecting(lab, &lossy, TWO_SLOTS, 0).await?;
         let lost = lab.net.lost()?;
         ensure!(lost > 0, "no frame was lost");
         println!("figures: 20% loss: {lost} frames");
@@ -193,13 +193,13 @@ async fn high_latency_fails_no_request() -> Result<()> {
         let began = Instant::now();
         let all: Vec<usize> = (0..lab.hosts.len()).collect();
         let follower = all_but(lab, leader_among(lab, &all).await?)[0];
-        // Traffic between hosts crosses two cables.
+        // Traffic between hosts crosses two links.
         let delay = Duration::from_millis(100);
         let numbers = lab.hosts.iter().map(|host| host.number);
-        let slow = numbers.map(|number| lab.net.slow_down(number, delay)).collect::<Result<Vec<_>>>()?;
+        let slow = numbers.map(|number| lab.net.add_latency(number, delay)).collect::<Result<Vec<_>>>()?;
         lab.wait("a delayed connection", async |lab: &Lab| {
             let started = Instant::now();
-            TcpStream::connect((lab.hosts[0].address, AGENT)).await.context("connect")?;
+            TcpStream::connect((lab.hosts[0].address, AGENT_PORT)).await.context("connect")?;
             ensure!(started.elapsed() >= 2 * delay, "the connection was not delayed");
             Ok(true)
         })
@@ -212,7 +212,7 @@ async fn high_latency_fails_no_request() -> Result<()> {
         })
         .await?;
         let slowly = lab.release(&Recipe::good("slowly"))?;
-        expect(lab, &slowly, TWO_SLOTS, 0).await?;
+        push_expecting(lab, &slowly, TWO_SLOTS, 0).await?;
         drop(slow);
         traffic.verify(lab, "200 ms from host to host", lab.hosts.len() - 2, began.elapsed()).await
     })

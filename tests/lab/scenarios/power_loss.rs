@@ -7,16 +7,16 @@ use api::v1::{HostPhase, StatusRequest, StatusResponse};
 use demo::{programs::Programs, releases::Recipe};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{POLICY, begin_on, completed, run_scenario};
+use super::{POLICY, start_rollout_on, wait_for_release, run_scenario};
 use crate::{
     fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
     traffic::Traffic,
 };
 
 /// In these steps, the host has no requests in flight and receives none.
-const OUT: [HostPhase; 3] = [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
+const DRAINED_PHASES: [HostPhase; 3] = [HostPhase::Stopping, HostPhase::Starting, HostPhase::Probing];
 /// In these it may have requests.
-const IN: [HostPhase; 3] = [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
+const SERVING_PHASES: [HostPhase; 3] = [HostPhase::Draining, HostPhase::Joining, HostPhase::Soaking];
 /// The maximum number of rollouts needed to observe every step, as some are short.
 const ROLLOUTS: usize = 3;
 /// The most requests that one power cut may fail: those of the 24 callers in flight, plus those sent until two health
@@ -40,18 +40,18 @@ async fn status(lab: &Lab) -> Result<StatusResponse> {
             return Ok(status);
         }
     }
-    anyhow::bail!("no agent gives a fresh answer")
+    anyhow::bail!("no agent returned a fresh status")
 }
 
 /// Waits for a host in one of these steps, or returns `None` if the rollout ends first. There are more steps than
 /// hosts, so a host may be chosen twice, but only for the last step.
-async fn next(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<Option<Hit>> {
+async fn wait_for_next_step(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<Option<Hit>> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let status = status(lab).await;
         ensure!(Instant::now() < deadline, "waited for one of {steps:?}: {status:?}");
         if let Ok(status) = &status {
-            let web = status.services.iter().find(|service| service.service == WEB).context("the service")?;
+            let web = status.services.iter().find(|service| service.service == WEB).context("missing service")?;
             let step = |name: &str| {
                 let change = web.hosts.iter().find(|host| host.host == name)?.change.as_ref()?;
                 steps.contains(&change.phase()).then_some(change.phase())
@@ -72,10 +72,10 @@ async fn next(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize]) -> Result<O
 /// vanishes silently. Otherwise its connections are reset, so that the failures can be counted at once.
 async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traffic) -> Result<u64> {
     let before = traffic.failed();
-    if OUT.contains(&step) {
-        lab.net.pull(lab.hosts[host].number, true)?;
+    if DRAINED_PHASES.contains(&step) {
+        lab.net.set_link_down(lab.hosts[host].number, true)?;
     }
-    lab.hosts[host].switch_off();
+    lab.hosts[host].power_off();
     let name = instance(lab.hosts[host].number);
     lab.wait(&format!("the balancer sends nothing to {name}"), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
@@ -95,7 +95,7 @@ async fn lose_power(lab: &mut Lab, host: usize, step: HostPhase, traffic: &Traff
 }
 
 /// A release that takes its time to start and to stop, so that its steps can be hit.
-pub(super) fn slow(name: &str) -> Result<Recipe> {
+pub(super) fn slow_recipe(name: &str) -> Result<Recipe> {
     let service = Programs::find()?.service;
     let first = format!(
         "'{}' --start-ms 1500 & child=$!\ntrap 'sleep 1; kill $child; wait $child; exit 0' TERM\nwait $child\nexit 1",
@@ -109,27 +109,27 @@ async fn host_finishes_its_change_after_power_loss_in_any_step() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        let mut steps: BTreeSet<HostPhase> = IN.into_iter().chain(OUT).collect();
+        let mut steps: BTreeSet<HostPhase> = SERVING_PHASES.into_iter().chain(DRAINED_PHASES).collect();
         let mut allowed = 0;
         for round in 1..=ROLLOUTS {
             let name = format!("power-{round}");
-            begin_on(lab, WEB, &slow(&name)?, POLICY).await?;
+            start_rollout_on(lab, WEB, &slow_recipe(&name)?, POLICY).await?;
             let mut hit = Vec::new();
-            while let Some((host, step)) = next(lab, &steps, &hit).await? {
+            while let Some((host, step)) = wait_for_next_step(lab, &steps, &hit).await? {
                 let lost = lose_power(lab, host, step, &traffic).await?;
                 eprintln!("h{} lost its power while {step:?}: {lost} requests", lab.hosts[host].number);
-                ensure!(lost == 0 || IN.contains(&step), "{lost} requests failed while {step:?}");
+                ensure!(lost == 0 || SERVING_PHASES.contains(&step), "{lost} requests failed while {step:?}");
                 ensure!(
                     lost <= MAX_FAILED_REQUESTS,
                     "{lost} requests failed while {step:?}: more than one host had"
                 );
                 allowed += lost;
-                lab.net.pull(lab.hosts[host].number, false)?;
+                lab.net.set_link_down(lab.hosts[host].number, false)?;
                 lab.boot(host)?;
                 hit.push(host);
                 steps.remove(&step);
             }
-            completed(lab, &name).await?;
+            wait_for_release(lab, &name).await?;
             if steps.is_empty() {
                 break;
             }

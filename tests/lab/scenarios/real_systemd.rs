@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use demo::programs::Programs;
 use tests::copy_system_units;
 
-use super::{completed, in_service, run_ok, run_with_layout, wait_for_phase};
+use super::{wait_for_release, wait_until_in_service, run_ok, run_with_layout, wait_for_phase};
 use crate::{
     fleet::{Lab, WEB, instance},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     machine::MachineOptions,
     traffic::{Traffic, TrafficReport},
 };
@@ -62,12 +62,12 @@ pub(super) fn run_on_host(lab: &Lab, host: usize, program: &str, arguments: &[&s
 async fn install(lab: &mut Lab) -> Result<usize> {
     let host =
         lab.launch(MachineOptions { systemd: Some(Programs::find()?), ..MachineOptions::default() }).await?;
-    lab.hosts[host].switch_on()?;
+    lab.hosts[host].power_on()?;
     copy_system_units(&lab.hosts[host].units())?;
     run_on_host(lab, host, "systemctl", &["daemon-reload"])?;
     run_on_host(lab, host, "systemctl", &["enable", "--now", "deployinatord"])?;
-    in_service(lab, host).await?;
-    completed(lab, "release-1").await?;
+    wait_until_in_service(lab, host).await?;
+    wait_for_release(lab, "release-1").await?;
     Ok(host)
 }
 
@@ -81,14 +81,14 @@ async fn draining(lab: &Lab, host: usize) -> Result<Process> {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
     let extra_config = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
-    let services = vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE, instances()) }];
+    let services = vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE_PORT, instances()) }];
     run_with_layout(Layout { hosts: 2, services, ..Layout::default() }, async |lab: &mut Lab| {
         let host = install(lab).await?;
         let name = instance(lab.hosts[host].number);
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let before = Process::of(lab, host)?;
-        ensure!(before.limits.contains(&OPEN_FILES.to_string()), "its limits are not kept: {before:?}");
+        ensure!(before.limits.contains(&OPEN_FILES.to_string()), "the limits were not applied: {before:?}");
         run_on_host(lab, host, "systemctl", &["restart", "deployinatord"])?;
         // A planned reboot, with a drain first.
         let drain = ["hosts", "drain", &name, "--wait"];
@@ -99,8 +99,8 @@ async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
         traffic.verify(lab, "systemd", lab.hosts.len() - 1, began.elapsed()).await?;
         // The service also returns after a reboot without a drain.
         lab.hosts[host].reboot()?;
-        in_service(lab, host).await?;
-        completed(lab, "release-1").await?;
+        wait_until_in_service(lab, host).await?;
+        wait_for_release(lab, "release-1").await?;
         default_kill_mode_fails_requests(lab, host).await
     })
     .await
@@ -109,7 +109,7 @@ async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
 /// The control: with the default `KillMode`, restarting the agent kills the service.
 async fn default_kill_mode_fails_requests(lab: &Lab, host: usize) -> Result<()> {
     let folder = lab.hosts[host].units().join("deployinatord.service.d");
-    fs::create_dir_all(&folder).context("make a folder for settings")?;
+    fs::create_dir_all(&folder).context("create a folder for settings")?;
     fs::write(folder.join("control.conf"), "[Service]\nKillMode=control-group\n")
         .context("change the unit")?;
     run_on_host(lab, host, "systemctl", &["daemon-reload"])?;

@@ -6,16 +6,16 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use fakeaws::Act;
 
-use super::{POLICY, begin, begin_on, completed, has_host, run_scenario, service, wait_for_phase};
+use super::{POLICY, start_rollout, start_rollout_on, wait_for_release, has_host, run_scenario, service, wait_for_phase};
 use crate::{
     fleet::{Lab, WEB, instance},
-    layout::SERVICE,
+    layout::SERVICE_PORT,
     machine::MachineOptions,
     traffic::Traffic,
 };
 
 /// Waits until a host's target has this state. `None` means deregistered.
-async fn target(lab: &Lab, id: &str, state: Option<&str>) -> Result<()> {
+async fn wait_for_target(lab: &Lab, id: &str, state: Option<&str>) -> Result<()> {
     lab.wait(&format!("the target {id} to be {}", state.unwrap_or("gone")), async |lab: &Lab| {
         let targets = lab.cloud.targets(WEB).await?;
         Ok(targets.iter().find(|target| target.id == id).map(|target| target.state.as_str()) == state)
@@ -29,14 +29,14 @@ async fn terminated_holder_frees_its_slot_and_is_replaced() -> Result<()> {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let all = lab.hosts.len();
-        begin(lab, "terminated").await?;
+        start_rollout(lab, "terminated").await?;
         // A starting host receives no requests, so switching it off fails none.
         let holder = wait_for_phase(lab, &["starting", "probing"]).await?;
         let gone = instance(lab.hosts[holder].number);
-        lab.hosts[holder].switch_off();
+        lab.hosts[holder].power_off();
         lab.wait("a hold that names the silent holder", async |lab: &Lab| {
             let status = lab.status().await?;
-            let holds = service(&status, WEB)?["holds"].as_array().context("holds")?;
+            let holds = service(&status, WEB)?["holds"].as_array().context("missing holds")?;
             Ok(holds.iter().any(|hold| hold["name"] == "host_silent" && hold["host"] == gone.as_str()))
         })
         .await?;
@@ -51,8 +51,8 @@ async fn terminated_holder_frees_its_slot_and_is_replaced() -> Result<()> {
             Ok(!has_host(lab, &gone).await? && has_host(lab, &new).await?)
         })
         .await?;
-        completed(lab, "terminated").await?;
-        target(lab, &new, Some("healthy")).await?;
+        wait_for_release(lab, "terminated").await?;
+        wait_for_target(lab, &new, Some("healthy")).await?;
         // Without the terminated one, four count, and one of them changes at a time. The new one counts once it has
         // served.
         traffic.verify(lab, "terminated", all - 2, began.elapsed()).await
@@ -67,23 +67,23 @@ async fn host_terminating_mid_change_is_not_registered_again() -> Result<()> {
         let began = Instant::now();
         let all = lab.hosts.len();
         // Start slowly, so that the phase can be observed.
-        begin_on(lab, WEB, &Recipe { start_ms: 5_000, ..Recipe::good("taken") }, POLICY).await?;
+        start_rollout_on(lab, WEB, &Recipe { start_ms: 5_000, ..Recipe::good("taken") }, POLICY).await?;
         let holder = wait_for_phase(lab, &["starting", "probing"]).await?;
         let old = instance(lab.hosts[holder].number);
         lab.cloud.set_lifecycle(&old, Some("Terminated")).await?;
         let new = boot_replacement(lab).await?;
         lab.wait("a reason why it does not join", async |lab: &Lab| {
             let status = lab.status().await?;
-            let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
-            let host = hosts.iter().find(|host| host["host"] == old.as_str()).context("the host")?;
+            let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
+            let host = hosts.iter().find(|host| host["host"] == old.as_str()).context("missing host")?;
             Ok(host["trouble"].as_str().is_some_and(|text| text.contains("Auto Scaling group")))
         })
         .await?;
-        target(lab, &old, None).await?;
-        lab.hosts[holder].switch_off();
+        wait_for_target(lab, &old, None).await?;
+        lab.hosts[holder].power_off();
         lab.cloud.act(&old, Act::Terminate).await?;
-        completed(lab, "taken").await?;
-        target(lab, &instance(lab.hosts[new].number), Some("healthy")).await?;
+        wait_for_release(lab, "taken").await?;
+        wait_for_target(lab, &instance(lab.hosts[new].number), Some("healthy")).await?;
         traffic.verify(lab, "taken away", all - 2, began.elapsed()).await
     })
     .await
@@ -101,14 +101,14 @@ async fn terminate(lab: &mut Lab, host: usize) -> Result<()> {
     let old = instance(lab.hosts[host].number);
     lab.wait(&format!("{old} to be in no step of a change"), async |lab: &Lab| {
         let status = lab.status().await?;
-        let hosts = service(&status, WEB)?["hosts"].as_array().context("hosts")?;
+        let hosts = service(&status, WEB)?["hosts"].as_array().context("missing hosts")?;
         Ok(hosts.iter().any(|host| host["host"] == old.as_str() && host["change"].is_null()))
     })
     .await?;
     lab.cloud.set_lifecycle(&old, Some("Terminated")).await?;
-    lab.cloud.deregister(WEB, &old, SERVICE).await?;
-    target(lab, &old, None).await?;
-    lab.hosts[host].switch_off();
+    lab.cloud.deregister(WEB, &old, SERVICE_PORT).await?;
+    wait_for_target(lab, &old, None).await?;
+    lab.hosts[host].power_off();
     lab.cloud.act(&old, Act::Terminate).await?;
     lab.wait(&format!("the fleet without {old}"), async |lab: &Lab| Ok(!has_host(lab, &old).await?)).await
 }
@@ -119,20 +119,20 @@ async fn all_hosts_are_replaced_one_by_one_during_two_rollouts() -> Result<()> {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         let all = lab.hosts.len();
-        begin(lab, "before").await?;
+        start_rollout(lab, "before").await?;
         let mut new = boot_replacement(lab).await?;
         for host in 0..all {
             if host == 2 {
-                begin(lab, "after").await?;
+                start_rollout(lab, "after").await?;
             }
-            target(lab, &instance(lab.hosts[new].number), Some("healthy")).await?;
+            wait_for_target(lab, &instance(lab.hosts[new].number), Some("healthy")).await?;
             if host + 1 < all {
                 // It boots while the old one drains.
                 new = boot_replacement(lab).await?;
             }
             terminate(lab, host).await?;
         }
-        completed(lab, "after").await?;
+        wait_for_release(lab, "after").await?;
         let targets = lab.cloud.targets(WEB).await?;
         ensure!(targets.len() == all, "the targets are not those of the new hosts: {targets:?}");
         // Of six hosts, one is changing while another is being terminated.

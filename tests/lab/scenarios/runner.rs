@@ -10,7 +10,7 @@ use demo::{
 };
 
 use super::{
-    completed,
+    wait_for_release,
     first_boot::history,
     real_systemd::run_on_host,
     run_unbooted,
@@ -64,7 +64,7 @@ async fn install(lab: &mut Lab, github: SocketAddr) -> Result<usize> {
         MachineOptions { systemd: Some(Programs::find()?), environment, ..MachineOptions::default() };
     let host = lab.launch(options).await?;
     lab.cloud.set_tags(&instance(lab.hosts[host].number), &Default::default()).await?;
-    lab.hosts[host].switch_on()?;
+    lab.hosts[host].power_on()?;
     let dir = lab.dir().display();
     let cache = &lab.cache.url;
     let module = format!(
@@ -109,7 +109,7 @@ async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     let secret = async |name: &str, value: Vec<u8>| lab.cloud.put_object("ssm", name, value).await;
     secret("/builder/github-token", b"github_pat_expired".to_vec()).await?;
     secret("/builder/signing-key", lab.builder.secret_key()?).await?;
-    lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("make a bucket")?;
+    lab.cloud.put_object(BUCKET, "another", Vec::new()).await.context("create a bucket")?;
     let builder = install(lab, github).await?;
     lab.boot(0)?;
     lab.wait("another try of the runner", async |lab: &Lab| Ok(count_in_console(lab, builder, REFUSAL) > 1))
@@ -118,7 +118,7 @@ async fn register_and_publish(lab: &mut Lab) -> Result<()> {
     wait_for_console(lab, builder, "published ").await?;
 
     // The hosts accept only releases signed with that key.
-    completed(lab, "release-1").await?;
+    wait_for_release(lab, "release-1").await?;
     let began = stand_in.taken().context("no runner took the job")?;
     println!(
         "figures: builder: {:.1} s from the job's beginning to completed",

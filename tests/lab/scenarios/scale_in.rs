@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use fakeaws::{Fault, FaultKind, SCALING_TAG, ScalingOptions, TerminationHook};
 
-use super::{begin, completed, has_host, run_with_layout, wait_for_holder};
+use super::{start_rollout, wait_for_release, has_host, run_with_layout, wait_for_holder};
 use crate::{
     fleet::{Lab, TAG, instance},
     layout::Layout,
@@ -20,14 +20,14 @@ const HOOK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn make_group(lab: &Lab) -> Result<()> {
     let hook = TerminationHook { name: "deployinator".to_owned(), timeout: HOOK_TIMEOUT, notifies: None };
     let options = ScalingOptions { hooks: vec![hook], ..ScalingOptions::default() };
-    lab.cloud.put_scaling_group(GROUP, &options).await.context("make an Auto Scaling group")
+    lab.cloud.put_scaling_group(GROUP, &options).await.context("create an Auto Scaling group")
 }
 
 /// Makes a host an instance of the group, which wants it in service.
 pub(super) async fn add_to_group(lab: &Lab, host: usize) -> Result<()> {
     let name = instance(lab.hosts[host].number);
     let tags = [TAG, (SCALING_TAG, GROUP)].map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    lab.cloud.set_tags(&name, &tags).await.context("make it one of the group")?;
+    lab.cloud.set_tags(&name, &tags).await.context("tag the instance")?;
     lab.cloud.set_lifecycle(&name, Some("InService")).await.context("put it in service")
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn scale_in(lab: &mut Lab, host: usize) -> Result<()> {
         Ok(instances.iter().any(|instance| instance.id == name && instance.state != "running"))
     })
     .await?;
-    lab.hosts[host].switch_off();
+    lab.hosts[host].power_off();
     lab.wait(&format!("the fleet without {name}"), async |lab: &Lab| Ok(!has_host(lab, &name).await?)).await
 }
 
@@ -63,15 +63,15 @@ async fn scale_in_fails_no_request_when_idle_or_rolling() -> Result<()> {
         let all = lab.hosts.len();
         let began = Instant::now();
         scale_in(lab, all - 1).await?;
-        traffic.verify(lab, "scaled in at rest", all - 1, began.elapsed()).await?;
+        traffic.verify(lab, "scaled in while idle", all - 1, began.elapsed()).await?;
 
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        begin(lab, "scaled").await?;
+        start_rollout(lab, "scaled").await?;
         wait_for_holder(lab).await?;
         // Its turn has not come yet.
         scale_in(lab, all - 2).await?;
-        completed(lab, "scaled").await?;
+        wait_for_release(lab, "scaled").await?;
         // One is changed while the other one leaves.
         traffic.verify(lab, "scaled in during a rollout", all - 3, began.elapsed()).await
     })
@@ -85,7 +85,7 @@ async fn requests_fail_if_host_misses_its_termination() -> Result<()> {
         let last = lab.hosts.len() - 1;
         let name = instance(lab.hosts[last].number);
         let denied = Fault::of("imds:meta-data/autoscaling/*", FaultKind::Denied).by(&name);
-        lab.cloud.add_fault(&denied).await.context("make a fault")?;
+        lab.cloud.add_fault(&denied).await.context("inject a fault")?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
         scale_in(lab, last).await?;

@@ -1,4 +1,4 @@
-//! `deployinator setup` on hosts that have a real sshd and systemd, and nothing of ours.
+//! `deployinator setup` on hosts that have a real sshd and systemd, but no Deployinator.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
 
@@ -9,7 +9,7 @@ use tests::poll_until;
 
 use crate::{
     net,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -54,13 +54,13 @@ async fn bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
         let command = format!("root@h1 root@h2 h3 {WEB}");
         let bare = user.snapshot()?;
         let plan = user.setup(&format!("{command} --dry-run"), 0).await?;
-        contains(&plan, &["create a CA", "create the account web", WEB_FILE])?;
+        assert_contains(&plan, &["create a CA", "create the account web", WEB_FILE])?;
         ensure!(user.snapshot()? == bare && !user.home.join(".config").exists(), "the dry run made changes");
 
         let started = Instant::now();
         let output = user.setup(&command, 0).await?;
         println!("figures: setup of three hosts: {:.1} s", started.elapsed().as_secs_f64());
-        contains(&output, &["deployinator push ./dist --wait", "balancer", "socket = \"held\""])?;
+        assert_contains(&output, &["deployinator push ./dist --wait", "balancer", "socket = \"held\""])?;
         ensure!(!output.contains("warning"), "the configuration has warnings");
         push(user).await?;
         for host in 0..3 {
@@ -96,11 +96,11 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
     let edited = user.snapshot()?.remove(1);
     let service = user.hosts[0].pids_of("http.server")?;
 
-    contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
+    assert_contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
     ensure!(user.snapshot()?[1] == edited, "an edit was overwritten");
     ensure!(user.hosts[0].pids_of("http.server")? == service, "the service was restarted");
     for host in [0, 3] {
-        contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
+        assert_contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
     }
     ensure!(cluster_of(user, 3)? == cluster_of(user, 0)?);
     poll_until("the new host serves the release", async || page(user, 3).ok().filter(|page| page == PAGE))
@@ -122,7 +122,7 @@ async fn setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<()> 
         let refused = async |arguments: &str, code, parts: &[&str]| {
             let output = user.setup(&format!("root@h1 {arguments} {WEB}"), code).await?;
             ensure!(user.snapshot()? == bare, "{arguments}: a host was changed");
-            contains(&output, &[parts, &["no host was changed"]].concat())
+            assert_contains(&output, &[parts, &["no host was changed"]].concat())
         };
         refused("root@h9 root@h2", 69, &["root@h9: log in", "Host key verification failed", "fingerprint"])
             .await?;
@@ -147,7 +147,7 @@ async fn refuses_hosts_behind_a_jump_host(user: &Workstation) -> Result<()> {
     let command = format!("setup h2 {WEB} --address 10.78.0.2 --ssh-config jump_config");
     let advice =
         ["jump host", "ssh -N -L 7100:10.78.0.2:7100 h2", "--agent 127.0.0.1:7100", "no host was changed"];
-    contains(&user.cli(&command, 69).await?, &advice)?;
+    assert_contains(&user.cli(&command, 69).await?, &advice)?;
     user.cli(&format!("{command} --agent 127.0.0.1:7100 --dry-run"), 0).await.map(drop)
 }
 
@@ -187,19 +187,19 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
     run_scenario(3, async |user: &mut Workstation| {
         // A file in place of the folder stops the installation halfway.
         user.shell(0, "touch /etc/deployinator/tls")?;
-        contains(&user.setup(&format!("h1 {WEB}"), 1).await?, &["again to resume"])?;
+        assert_contains(&user.setup(&format!("h1 {WEB}"), 1).await?, &["again to resume"])?;
         user.shell(0, "rm /etc/deployinator/tls")?;
         user.setup(&format!("h1 {WEB}"), 0).await?;
         let cluster = cluster_of(user, 0)?;
 
-        contains(&user.setup(&format!("h1 {WEB} --fleet other"), 5).await?, &["not the CA of fleet other"])?;
+        assert_contains(&user.setup(&format!("h1 {WEB} --fleet other"), 5).await?, &["not the CA of fleet other"])?;
         user.shell(0, "systemctl stop deployinatord")?;
-        contains(&user.setup("h2 h3", 69).await?, &["cluster does not answer"])?;
+        assert_contains(&user.setup("h2 h3", 69).await?, &["cluster does not answer"])?;
         user.setup("h1", 0).await?;
 
         // The new hosts are a majority, and reach only each other.
         user.net.cut_off(1, &[2, 3])?;
-        contains(&user.setup("h2 h3 --timeout 5s", 75).await?, &["h2 has not joined", "port 7100"])?;
+        assert_contains(&user.setup("h2 h3 --timeout 5s", 75).await?, &["h2 has not joined", "port 7100"])?;
         user.net.heal()?;
         // All certificates are issued, so the key may be offline.
         fs::remove_file(user.home.join(LOCAL_STATE).join("ca/ca.key"))?;
@@ -208,17 +208,17 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         for host in 0..3 {
             ensure!(cluster_of(user, host)? == cluster, "there are two clusters");
         }
-        contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
+        assert_contains(&user.setup("h1 h2 --service worker", 0).await?, &["--service worker --wait"])?;
 
         poll_until("all hosts vote", async || {
             let shown = user.cli("cluster show", 0).await.ok()?;
             shown.contains("3 voters").then_some(())
         })
         .await?;
-        user.hosts[2].switch_off();
-        contains(&user.setup("h1", 69).await?, &["hosts remove h3"])?;
+        user.hosts[2].power_off();
+        assert_contains(&user.setup("h1", 69).await?, &["hosts remove h3"])?;
         user.cli("hosts remove h3 --reason lost --yes", 0).await?;
-        contains(&user.setup("h1", 0).await?, &["is ready: h1, h2\n"])
+        assert_contains(&user.setup("h1", 0).await?, &["is ready: h1, h2\n"])
     })
     .await
 }

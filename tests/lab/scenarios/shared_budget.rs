@@ -10,10 +10,10 @@ use hyper::{Request, body::Bytes};
 use localbalancer::http::send;
 use tokio::{task::AbortHandle, time::sleep};
 
-use super::{POLICY, expect, run_unbooted, service};
+use super::{POLICY, push_expecting, run_unbooted, service};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     traffic::Traffic,
 };
 
@@ -52,8 +52,8 @@ async fn call_repeatedly(api: String) {
         format!("AWS4-HMAC-SHA256 Credential={TOOL}/20260101/{region}/elasticloadbalancing/aws4_request");
     loop {
         let request = Request::post("/").header("host", &api).header("authorization", &scope);
-        let request = request.body(Full::new(Bytes::from(REQUEST_BODY))).expect("a request");
-        let accepted = send(&api, request).await.is_ok_and(|answer| answer.response.status().is_success());
+        let request = request.body(Full::new(Bytes::from(REQUEST_BODY))).expect("the request should be valid");
+        let accepted = send(&api, request).await.is_ok_and(|reply| reply.response.status().is_success());
         if !accepted {
             sleep(PAUSE).await;
         }
@@ -81,12 +81,12 @@ impl Calls {
 #[tokio::test(flavor = "multi_thread")]
 async fn exhausted_api_quota_fails_no_request() -> Result<()> {
     let group = GroupOptions { deregistration_delay: Duration::from_secs(2), ..instances() };
-    let services = vec![ServiceConfig::behind(WEB, SERVICE, group)];
+    let services = vec![ServiceConfig::behind(WEB, SERVICE_PORT, group)];
     let layout = Layout { hosts: 3, services, long_ms: 300..=1_500, ..Layout::default() };
     run_unbooted(layout, async |lab: &mut Lab| {
         lab.form().await?;
         let first = lab.release(&Recipe::good("release-1"))?;
-        expect(lab, &first, POLICY, 0).await?;
+        push_expecting(lab, &first, POLICY, 0).await?;
         // The control: without the other tool, no call is throttled.
         let alone = Calls::of(lab, |caller| caller != TOOL).await?;
         ensure!(alone.throttled == 0, "hosts were throttled without another caller: {alone:?}");
@@ -96,7 +96,7 @@ async fn exhausted_api_quota_fails_no_request() -> Result<()> {
         lab.cloud.reset_calls().await.context("reset the call counters")?;
         let second = lab.release(&Recipe::good("release-2"))?;
         let began = Instant::now();
-        expect(lab, &second, POLICY, 0).await?;
+        push_expecting(lab, &second, POLICY, 0).await?;
         let took = began.elapsed();
         let hosts = Calls::of(lab, |caller| caller != TOOL).await?;
         let tool = Calls::of(lab, |caller| caller == TOOL).await?;

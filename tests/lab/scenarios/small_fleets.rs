@@ -9,7 +9,7 @@ use tests::poll_until;
 use crate::{
     https::{ACME, DOMAIN, Internet, point_to, release},
     net,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -61,7 +61,7 @@ fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
 
 /// Returns bob's command that accepts the invitation.
 async fn invite_bob(user: &Workstation) -> Result<String> {
-    user.over_ssh(&suggested(&user.cli_of("bob", "people join", 0).await?, "people add")?, 0).await?;
+    user.over_ssh(&suggested(&user.cli_as("bob", "people join", 0).await?, "people add")?, 0).await?;
     Ok(format!("people join {FOLDER}/people/bob/prod-bob.json"))
 }
 
@@ -71,37 +71,37 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
         let internet = Internet::start(user, 0).await?;
         user.setup(&format!("h1 h2 {WEB} --domain {DOMAIN} {ACME} --install"), 0).await?;
         deploy(user, 2).await?;
-        user.cli_of("bob", &invite_bob(user).await?, 0).await?;
+        user.cli_as("bob", &invite_bob(user).await?, 0).await?;
         let pids = service_pids(user)?;
-        let visitors = internet.visitors();
+        let load = internet.start_load();
 
         fs::rename(user.home.join(".config"), user.home.join("lost"))?;
         let before = user.snapshot()?;
         let partial = suggested(&user.setup(&format!("root@h1 {WEB}"), 5).await?, "ca replace")?;
         let replace = suggested(&user.over_ssh(&partial, 5).await?, "ca replace")?;
-        contains(&user.over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
-        contains(&user.over_ssh(&replace, 64).await?, &["--yes"])?;
+        assert_contains(&user.over_ssh(&format!("{replace} --dry-run"), 0).await?, &["bob (deployer)"])?;
+        assert_contains(&user.over_ssh(&replace, 64).await?, &["--yes"])?;
         ensure!(user.snapshot()? == before, "a host was changed without confirmation");
 
         // h2 cannot create a key, so the run ends while the hosts have certificates of different CAs.
         let replace = format!("{replace} --yes --admin carol");
         user.shell(1, "chmod -x /usr/local/bin/deployinator")?;
-        contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
+        assert_contains(&user.over_ssh(&replace, 1).await?, &["may still be trusted"])?;
         user.shell(1, "chmod +x /usr/local/bin/deployinator; deployinator cluster show")?;
-        contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
-        contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;
+        assert_contains(&user.over_ssh(&replace, 0).await?, &["ann (admin), bob (deployer)"])?;
+        assert_contains(&user.cli("whoami", 0).await?, &["carol, admin"])?;
         check_old_admin_is_refused(user).await?;
         ensure!(service_pids(user)? == pids, "a service was restarted");
 
         let join = invite_bob(user).await?;
-        user.cli_of("bob", &suggested(&user.cli_of("bob", &join, 5).await?, "fleets remove")?, 0).await?;
-        user.cli_of("bob", &join, 0).await?;
-        user.cli_of("bob", "push ./two --wait", 0).await?;
+        user.cli_as("bob", &suggested(&user.cli_as("bob", &join, 5).await?, "fleets remove")?, 0).await?;
+        user.cli_as("bob", &join, 0).await?;
+        user.cli_as("bob", "push ./two --wait", 0).await?;
         wait_for_page(user, &internet, &format!("two {SECRET} upload")).await?;
         user.over_ssh("ca renew --days 20", 0).await?;
-        contains(&user.cli_of("bob", "history", 0).await?, &["warning: the certificate of h", "ca renew"])?;
-        visitors.check("a new CA, a push and a renewal", 0)?;
-        drop(visitors);
+        assert_contains(&user.cli_as("bob", "history", 0).await?, &["warning: the certificate of h", "ca renew"])?;
+        load.check("a new CA, a push and a renewal", 0)?;
+        drop(load);
         replace_without_a_dead_host(user).await
     })
     .await
@@ -115,19 +115,19 @@ async fn check_old_admin_is_refused(user: &Workstation) -> Result<()> {
     fs::write(&trusted, fs::read_to_string(&trusted)? + &new_ca)?;
     for host in &user.hosts {
         let output = user.cli(&format!("whoami --tls {OLD} --agent {}", host.address), 5).await?;
-        contains(&output, &["cannot authenticate the caller"])?;
+        assert_contains(&output, &["cannot authenticate the caller"])?;
     }
     Ok(())
 }
 
 async fn replace_without_a_dead_host(user: &mut Workstation) -> Result<()> {
     let dead = 1 - voter(user)?;
-    user.hosts[dead].switch_off();
+    user.hosts[dead].power_off();
     let without = format!("--without h{}", dead + 1);
-    contains(&user.over_ssh("ca replace --yes", 5).await?, &[&without])?;
+    assert_contains(&user.over_ssh("ca replace --yes", 5).await?, &[&without])?;
     let replace = format!("ca replace --yes {without}");
     let remove = suggested(&user.over_ssh(&replace, 1).await?, "hosts remove")?;
-    contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
+    assert_contains(&user.over_ssh("ca renew", 5).await?, &["replacement of the CA is unfinished"])?;
     user.cli(&format!("{remove} --yes"), 0).await?;
     user.over_ssh(&replace, 0).await.map(drop)
 }
@@ -148,15 +148,15 @@ async fn setup_rebuilds_the_only_host_with_or_without_a_backup() -> Result<()> {
         user.cli(&backup, 0).await?;
         let ca = fs::read_to_string(user.home.join(FOLDER).join("ca/ca.crt"))?;
         let rebuild = format!("{setup} --rebuild");
-        contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
+        assert_contains(&user.setup(&rebuild, 5).await?, &["needs no rebuild"])?;
 
         for (index, release, has_backup) in [(1, "one", true), (2, "two", true), (3, "one", false)] {
             move_h1_to(user, index)?;
-            contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
-            user.hosts[index - 1].switch_off();
+            assert_contains(&user.setup(&rebuild, 5).await?, &["still answers"])?;
+            user.hosts[index - 1].power_off();
             if index == 1 {
-                contains(&user.cli("status", 69).await?, &["--rebuild"])?;
-                contains(&user.setup(&setup, 69).await?, &["--rebuild", "--from FILE"])?;
+                assert_contains(&user.cli("status", 69).await?, &["--rebuild"])?;
+                assert_contains(&user.setup(&setup, 69).await?, &["--rebuild", "--from FILE"])?;
                 fail_with_a_damaged_backup(user, &rebuild).await?;
             }
             let from = if has_backup { " --from fleet.backup" } else { "" };
@@ -187,8 +187,8 @@ fn move_h1_to(user: &Workstation, index: usize) -> Result<()> {
 async fn fail_with_a_damaged_backup(user: &Workstation, rebuild: &str) -> Result<()> {
     let backup = fs::read_to_string(user.home.join("fleet.backup"))?;
     fs::write(user.home.join("damaged"), backup.replace("TOKEN", "TAKEN"))?;
-    contains(&user.setup(&format!("{rebuild} --from damaged"), 1).await?, &["checksum"])?;
-    contains(&user.setup("h1", 64).await?, &["unfinished"])
+    assert_contains(&user.setup(&format!("{rebuild} --from damaged"), 1).await?, &["checksum"])?;
+    assert_contains(&user.setup("h1", 64).await?, &["unfinished"])
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,18 +204,18 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         let pids = user.hosts[survivor].pids_of("bin/serve")?;
 
         // The power cut itself would fail the requests that are open on that host. Its processes do not end at once.
-        user.hosts[lost].switch_off();
+        user.hosts[lost].power_off();
         poll_until("the lost host accepts no connection", async || {
             let address = (user.hosts[lost].address, 8080).into();
             std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(1)).err()
         })
         .await?;
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         let recover = poll_until("status suggests a recovery", async || {
             suggested(&user.cli("status", 69).await.ok()?, "cluster recover").ok()
         })
         .await?;
-        contains(&user.cli("logs web", 69).await?, &["its lines are missing"])?;
+        assert_contains(&user.cli("logs web", 69).await?, &["its lines are missing"])?;
         user.cli(&recover, 0).await?;
         let recovered = user.cli(&recover.replace("--dry-run", "--yes"), 0).await?;
         user.cli(&format!("{} --yes", suggested(&recovered, "hosts remove")?), 0).await?;
@@ -223,10 +223,10 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         user.cli("push ./two --wait", 0).await?;
         let page = format!("two {SECRET} upload");
         wait_for_page(user, &internet, &page).await?;
-        visitors.check("a recovery and a push", 0)?;
+        load.check("a recovery and a push", 0)?;
 
         // The removal has ended the old voter's grant.
-        user.hosts[lost].switch_on()?;
+        user.hosts[lost].power_on()?;
         let grant = poll_until("the old voter joins", async || {
             suggested(&user.cli("status", 0).await.ok()?, "secrets grant").ok()
         })
@@ -240,7 +240,7 @@ async fn second_host_takes_over_from_a_lost_voter() -> Result<()> {
         })
         .await?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
-        visitors.check("the return of the old voter", 0)
+        load.check("the return of the old voter", 0)
     })
     .await
 }

@@ -1,10 +1,10 @@
-//! Runs docs/tutorial.md on hosts as a provider makes them, and compares the output that it shows with the real one.
+//! Runs docs/tutorial.md on hosts with a typical cloud image, and compares the output that it shows with the real one.
 
 use anyhow::{Result, ensure};
 
 use crate::{
     https::{DOMAIN, Internet, leftovers},
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -17,7 +17,7 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
             user.boot_cloud_host().await?;
         }
         let _internet = Internet::start(user, 0).await?;
-        closed_ports_are_refused(user).await?;
+        assert_closed_ports_refused(user).await?;
         let mut output = Vec::new();
         let mut compared = 0;
         let mut invented = Vec::new();
@@ -26,7 +26,7 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
                 let code = i32::from(commands.contains("# exits with 1"));
                 // The aliases log in as a user with sudo.
                 output = user
-                    .follow(&commands.replace("root@", ""), code)
+                    .run_script(&commands.replace("root@", ""), code)
                     .await?
                     .lines()
                     .map(without_variables)
@@ -46,7 +46,7 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
         ensure!(compared > 20, "only {compared} lines of output were found");
         let left = leftovers(user, 0)?;
         ensure!(left.is_empty(), "{left}");
-        contains(
+        assert_contains(
             &user.shell(1, "ufw show added")?,
             &["limit 22/tcp", "from 10.77.1.1 to any port 8079,8080,8180"],
         )
@@ -54,12 +54,12 @@ async fn tutorial_works_and_shows_real_output() -> Result<()> {
     .await
 }
 
-async fn closed_ports_are_refused(user: &Workstation) -> Result<()> {
+async fn assert_closed_ports_refused(user: &Workstation) -> Result<()> {
     let bare = user.snapshot()?;
     let output =
         user.setup(&format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN} --install"), 5).await?;
     ensure!(user.snapshot()? == bare, "a host was changed");
-    contains(
+    assert_contains(
         &output,
         &["ufw allow 80,443,7100/tcp", "from 10.77.1.1 to any port 8079,8080,8180", "--open-ports"],
     )

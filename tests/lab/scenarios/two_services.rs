@@ -8,10 +8,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{POLICY, begin_on, completed_on, run_scenario, run_with_layout, service, wait_for_phase};
+use super::{POLICY, start_rollout_on, wait_for_release_on, run_scenario, run_with_layout, service, wait_for_phase};
 use crate::{
     fleet::{Lab, WEB},
-    layout::{Layout, SERVICE, ServiceConfig, instances},
+    layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
     traffic::Traffic,
 };
 
@@ -21,9 +21,9 @@ const JOBS: &str = "jobs";
 
 fn layout() -> Layout {
     let services = vec![
-        ServiceConfig::behind(WEB, SERVICE, instances()),
-        ServiceConfig::behind(API, SERVICE + 1, instances()),
-        ServiceConfig::headless(JOBS, SERVICE + 2),
+        ServiceConfig::behind(WEB, SERVICE_PORT, instances()),
+        ServiceConfig::behind(API, SERVICE_PORT + 1, instances()),
+        ServiceConfig::headless(JOBS, SERVICE_PORT + 2),
     ];
     Layout { services, ..Layout::default() }
 }
@@ -34,7 +34,7 @@ fn release(service: &str, number: u32) -> Recipe {
 
 /// The hosts that hold a slot of a service.
 fn holders(status: &Value, name: &str) -> Result<usize> {
-    Ok(service(status, name)?["slots"]["holders"].as_array().context("holders")?.len())
+    Ok(service(status, name)?["slots"]["holders"].as_array().context("missing holders")?.len())
 }
 
 /// Observations during the rollouts.
@@ -77,7 +77,7 @@ async fn restart_agents(lab: &mut Lab) -> Result<()> {
         left.remove(at);
         lab.hosts[host].signal_agent(Signal::TERM)?;
         let deadline = Instant::now() + Duration::from_secs(30);
-        while !lab.hosts[host].agent_has_ended()? {
+        while !lab.hosts[host].agent_has_exited()? {
             ensure!(Instant::now() < deadline, "the agent did not exit after SIGTERM");
             sleep(Duration::from_millis(20)).await;
         }
@@ -90,20 +90,20 @@ async fn restart_agents(lab: &mut Lab) -> Result<()> {
 async fn services_roll_concurrently_with_separate_slots() -> Result<()> {
     run_with_layout(layout(), async |lab: &mut Lab| {
         for name in [API, JOBS] {
-            begin_on(lab, name, &release(name, 1), POLICY).await?;
+            start_rollout_on(lab, name, &release(name, 1), POLICY).await?;
         }
         for name in [API, JOBS] {
-            completed_on(lab, name, &format!("{name}-1")).await?;
+            wait_for_release_on(lab, name, &format!("{name}-1")).await?;
         }
         let web = Traffic::start(lab).await?;
         let api = Traffic::start_on(lab, API).await?;
         let began = Instant::now();
         for name in [WEB, API, JOBS] {
-            begin_on(lab, name, &release(name, 2), POLICY).await?;
+            start_rollout_on(lab, name, &release(name, 2), POLICY).await?;
         }
         let seen = watch_rollouts(lab, 2).await?;
         ensure!(seen.both_out > 0, "the rollouts never overlapped");
-        completed_on(lab, JOBS, &format!("{JOBS}-2")).await?;
+        wait_for_release_on(lab, JOBS, &format!("{JOBS}-2")).await?;
         let took = began.elapsed();
         let floor = lab.hosts.len() - 1;
         println!("figures: two services: both had a host out in {} samples", seen.both_out);
@@ -118,9 +118,9 @@ async fn agent_restarts_during_a_rollout_fail_no_request() -> Result<()> {
     run_scenario(async |lab: &mut Lab| {
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        begin_on(lab, WEB, &release(WEB, 2), POLICY).await?;
+        start_rollout_on(lab, WEB, &release(WEB, 2), POLICY).await?;
         restart_agents(lab).await?;
-        completed_on(lab, WEB, &format!("{WEB}-2")).await?;
+        wait_for_release_on(lab, WEB, &format!("{WEB}-2")).await?;
         traffic.verify(lab, "agents restarted", lab.hosts.len() - 1, began.elapsed()).await
     })
     .await

@@ -8,9 +8,9 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{completed, real_systemd::run_on_host, run_ok, userdata::package};
+use super::{wait_for_release, real_systemd::run_on_host, run_ok, userdata::package};
 use crate::{
-    fleet::{AGENT, Lab},
+    fleet::{AGENT_PORT, Lab},
     traffic::Traffic,
 };
 
@@ -55,7 +55,7 @@ fn service(lab: &Lab, host: usize) -> Result<Vec<i32>> {
 pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
     let version = "0.1.1";
     let folder = lab.dir().join("upgrade");
-    fs::create_dir_all(&folder).context("make a folder")?;
+    fs::create_dir_all(&folder).context("create a folder")?;
     let archive = package(lab, version)?;
     fs::write(folder.join(format!("deployinator-{version}-x86_64.tar.gz")), archive)
         .context("copy a package")?;
@@ -71,7 +71,7 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
         let before = service(lab, host)?;
         ensure!(!is_same(&program, &new.join(AGENTS))?, "the packages do not differ");
         run_on_host(lab, host, "sh", &["-c", &script])?;
-        let address = format!("{}:{AGENT}", lab.hosts[host].address);
+        let address = format!("{}:{AGENT_PORT}", lab.hosts[host].address);
         lab.wait(&format!("the agent at {address}"), async |lab: &Lab| {
             Ok(lab.run_cli(&["--agent", &address, "status"]).await?.status.success())
         })
@@ -89,6 +89,6 @@ pub(super) async fn one_by_one(lab: &Lab) -> Result<()> {
         let (_, program) = running(lab, host, KEEPERS)?;
         ensure!(is_same(&program, &new.join(KEEPERS))?, "h{} has its old keeper", lab.hosts[host].number);
     }
-    completed(lab, "").await?;
+    wait_for_release(lab, "").await?;
     traffic.verify(lab, "upgrade of the package", hosts.len() - 1, began.elapsed()).await
 }

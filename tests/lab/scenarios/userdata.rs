@@ -16,7 +16,7 @@ use demo::{
 use serde_json::{Value, json};
 
 use super::{
-    completed, in_service,
+    wait_for_release, wait_until_in_service,
     real_systemd::run_on_host,
     run_ok, run_unbooted,
     runner::NIXOS,
@@ -40,7 +40,7 @@ const ALREADY_SET_UP: &str = "deployinator: this host is set up already";
 
 /// Runs a program with this input, and returns its stdout.
 fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
-    let mut file = tempfile::tempfile().context("make a file")?;
+    let mut file = tempfile::tempfile().context("create a file")?;
     file.write_all(input).and_then(|()| file.rewind()).context("write a file")?;
     let output = command.stdin(Stdio::from(file)).output().with_context(|| format!("run {command:?}"))?;
     ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -48,7 +48,7 @@ fn pipe(command: &mut Command, input: &[u8]) -> Result<Vec<u8>> {
 }
 
 /// Renders a template with Terraform, and encodes it with the same function as the module.
-fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
+fn render(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Result<Vec<u8>> {
     let file = lab.dir().join("variables.json");
     let mut variables = variables.clone();
     variables["common"] = tests::common()?.into();
@@ -68,15 +68,15 @@ fn rendered(lab: &Lab, template: &str, encode: &str, variables: &Value) -> Resul
 }
 
 /// Lays out the built programs and the units as in a package. Each version gets distinct programs.
-fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
+fn create_package_dir(lab: &Lab, version: &str) -> Result<PathBuf> {
     let folder = lab.dir().join(format!("package-{version}"));
     let bin = folder.join("bin");
     let units = folder.join("lib/systemd/system");
-    fs::create_dir_all(&bin).and_then(|()| fs::create_dir_all(&units)).context("make a package")?;
+    fs::create_dir_all(&bin).and_then(|()| fs::create_dir_all(&units)).context("create a package")?;
     let programs = Programs::find()?;
     let keeper = programs.agent.with_file_name("deployinatord-keeper");
     for program in [&programs.agent, &keeper, &programs.cli] {
-        let to = bin.join(program.file_name().context("a program")?);
+        let to = bin.join(program.file_name().context("missing program name")?);
         pipe(Command::new("strip").arg("-o").arg(&to).arg(program), &[])?;
         // Trailing bytes do not affect an executable.
         let file = fs::File::options().append(true).open(&to);
@@ -88,7 +88,7 @@ fn unpacked(lab: &Lab, version: &str) -> Result<PathBuf> {
 
 /// Builds a tarball like that of `cargo xtask package`.
 pub(super) fn package(lab: &Lab, version: &str) -> Result<Vec<u8>> {
-    let folder = unpacked(lab, version)?;
+    let folder = create_package_dir(lab, version)?;
     let mut tar = Command::new("tar");
     tar.args(["--create", "--file=-", "--use-compress-program=gzip -1"]);
     tar.arg(format!("--transform=s,^,deployinator-{version}/,"));
@@ -102,7 +102,7 @@ async fn boot(lab: &mut Lab, by: UserdataRunner, userdata: &[u8]) -> Result<usiz
         .launch(MachineOptions { systemd: Some(Programs::find()?), first_boot, ..MachineOptions::default() })
         .await?;
     add_to_group(lab, host).await?;
-    lab.hosts[host].switch_on()?;
+    lab.hosts[host].power_on()?;
     Ok(host)
 }
 
@@ -128,7 +128,7 @@ async fn reboot(lab: &mut Lab, host: usize) -> Result<()> {
     run_ok(lab, &["hosts", "drain", &name, "--wait"]).await?;
     lab.hosts[host].reboot()?;
     run_ok(lab, &["hosts", "admit", &name, "--wait"]).await?;
-    in_service(lab, host).await
+    wait_until_in_service(lab, host).await
 }
 
 /// Uploads an archive and updates the channel, as CI does for hosts without Nix.
@@ -141,7 +141,7 @@ async fn publish(lab: &Lab, name: &str) -> Result<()> {
     let packed = lab.run_cli(&["pack", &from, "-o", &to]).await?;
     ensure!(packed.status.success(), "pack: {packed:?}");
     let archive = String::from_utf8_lossy(&packed.stdout).trim().to_owned();
-    let file = Path::new(&archive).file_name().context("its name")?.to_string_lossy().into_owned();
+    let file = Path::new(&archive).file_name().context("missing file name")?.to_string_lossy().into_owned();
     lab.cloud.put_object(BUCKET, &file, fs::read(&archive)?).await.context("upload an archive")?;
     let pointer = format!("s3://{BUCKET}/{file}\n");
     lab.cloud.put_object(BUCKET, CHANNEL, pointer.into_bytes()).await.context("update the channel")?;
@@ -158,17 +158,17 @@ async fn bare_hosts_form_a_fleet_from_userdata() -> Result<()> {
         .map(|web| ServiceConfig { extra_config: channel.clone(), ..web })
         .collect();
     let layout = Layout { hosts: 0, services, store: Store::Directory, ..Layout::default() };
-    run_unbooted(layout, by_cloud_init).await
+    run_unbooted(layout, cloud_init_scenario).await
 }
 
-async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
+async fn cloud_init_scenario(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
-    let sum = String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("a sum")?;
+    let sum = String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("decode the checksum")?;
     let config = configuration(lab);
     let sum = &sum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");
     let variables = json!({ "config": config, "package_url": url, "package_sha256": sum });
-    let userdata = rendered(lab, "package.sh.tftpl", "base64gzip", &variables)?;
+    let userdata = render(lab, "package.sh.tftpl", "base64gzip", &variables)?;
     let expected = tests::userdata(
         "package.sh.tftpl",
         &[("config", &config), ("package_url", &url), ("package_sha256", sum)],
@@ -185,7 +185,7 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     // The package is published late, so hosts must keep retrying.
     wait_for_console(lab, 0, RETRYING).await?;
     lab.cloud.put_object(BUCKET, "deployinator-0.1.0-x86_64.tar.gz", package).await?;
-    completed(lab, "").await?;
+    wait_for_release(lab, "").await?;
     println!(
         "figures: userdata: 5 hosts, {:.1} s from switched on to in service",
         began.elapsed().as_secs_f64()
@@ -194,7 +194,7 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     let new = boot(lab, UserdataRunner::CloudInit, &userdata).await?;
-    in_service(lab, new).await?;
+    wait_until_in_service(lab, new).await?;
     scale_in(lab, 0).await?;
     let installed = count_in_console(lab, 1, "deployinator: fetches");
     reboot(lab, 1).await?;
@@ -207,7 +207,7 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
         installed > 0 && count_in_console(lab, 1, "deployinator: fetches") == installed,
         "a reboot installs the package again"
     );
-    completed(lab, "").await?;
+    wait_for_release(lab, "").await?;
     traffic.verify(lab, "userdata", 4, began.elapsed()).await?;
     upgrades::one_by_one(lab).await
 }
@@ -225,7 +225,7 @@ fn system(lab: &Lab) -> Result<String> {
 
 /// Builds a stand-in for a NixOS system from the text of a module, and copies it to the cache.
 pub(super) fn publish_system(lab: &Lab, text: &str) -> Result<String> {
-    let programs = unpacked(lab, "0.1.0")?;
+    let programs = create_package_dir(lab, "0.1.0")?;
     let module = lab.dir().join("system.nix");
     fs::write(&module, text).context("write a module")?;
     let path = lab.builder.nix_build(&format!(
@@ -240,10 +240,10 @@ pub(super) fn publish_system(lab: &Lab, text: &str) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nixos_hosts_switch_after_a_cache_outage() -> Result<()> {
-    run_unbooted(Layout { hosts: 0, ..Layout::default() }, by_amazon_init).await
+    run_unbooted(Layout { hosts: 0, ..Layout::default() }, amazon_init_scenario).await
 }
 
-async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
+async fn amazon_init_scenario(lab: &mut Lab) -> Result<()> {
     let path = system(lab)?;
     // An object names the system, in the format that CI writes.
     lab.cloud.put_object(BUCKET, "system", format!("[{{\"out\": \"{path}\"}}]").into_bytes()).await?;
@@ -253,7 +253,7 @@ async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
         "substituters": [lab.cache.url],
         "trusted_public_keys": [lab.builder.public_key],
     });
-    let userdata = rendered(lab, "nixos.sh.tftpl", "base64encode", &variables)?;
+    let userdata = render(lab, "nixos.sh.tftpl", "base64encode", &variables)?;
     lab.cache.set_hanging(true);
     make_group(lab).await?;
     for _ in 0..3 {
@@ -267,15 +267,15 @@ async fn by_amazon_init(lab: &mut Lab) -> Result<()> {
     })
     .await?;
     let release = lab.release(&Recipe::good("release-1"))?;
-    super::expect(lab, &release, super::POLICY, 0).await?;
+    super::push_expecting(lab, &release, super::POLICY, 0).await?;
     let traffic = Traffic::start(lab).await?;
     let began = Instant::now();
     reboot(lab, 0).await?;
     wait_for_console(lab, 0, ALREADY_SET_UP).await?;
-    completed(lab, "release-1").await?;
+    wait_for_release(lab, "release-1").await?;
     // Only the module's own file sets this variable.
     let pids = lab.hosts[0].pids_of("demo-service --start-ms")?;
-    let pid = pids.first().context("the service does not run")?;
+    let pid = pids.first().context("the service is not running")?;
     let environment = fs::read(format!("/proc/{pid}/environ")).context("read an environment")?;
     let zones = b"TZDIR=/etc/zoneinfo";
     ensure!(

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions};
 use tokio::process::{Child, Command};
 
-use super::{CHECK_INTERVAL, CHECK_PORT, MEMORY, SERVICE_PORT};
+use super::{CHECK_INTERVAL, CHECK_PORT, TMPFS, SERVICE_PORT};
 use crate::net::{self, LAB_ADDRESS};
 
 const PORT: u16 = 8000;
@@ -24,7 +24,7 @@ pub(super) fn start() -> Result<Child> {
     for number in 1..=MAX_HOSTS {
         writeln!(text, " server h{number} {}:{SERVICE_PORT}", net::address(number))?;
     }
-    let file = format!("{MEMORY}/haproxy.cfg");
+    let file = format!("{TMPFS}/haproxy.cfg");
     fs::write(&file, text)?;
     let mut command = Command::new("haproxy");
     command.args(["-db", "-q", "-f", &file]).stdin(Stdio::null()).kill_on_drop(true);
@@ -46,14 +46,14 @@ impl Traffic {
         }))
     }
 
-    pub(crate) async fn none_failed(self) -> Result<()> {
+    pub(crate) async fn assert_no_failures(self) -> Result<()> {
         let totals = self.0.stop().await;
         ensure!(totals.failed == 0 && totals.long_requests > 0, "requests failed: {totals:#?}");
         Ok(())
     }
 
-    /// The control for [`Self::none_failed`].
-    pub(crate) async fn some_failed(self) -> Result<()> {
+    /// The control for [`Self::assert_no_failures`].
+    pub(crate) async fn assert_some_failures(self) -> Result<()> {
         ensure!(self.0.stop().await.failed > 0, "a serving host died, but no request failed");
         Ok(())
     }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{CHECK_INTERVAL, CHECK_PORT, FILES, SERVICE_PORT};
 use crate::{
-    fleet::AGENT,
+    fleet::AGENT_PORT,
     net::{self, LAB_ADDRESS},
 };
 
@@ -40,7 +40,7 @@ impl Definition {
         );
         let (files, omitted) = Default::default();
         let mut system = Self { settings: settings(hosts, ssh_key), kernel: "1", files, omitted }
-            .listing(hosts)
+            .static_inventory(hosts)
             .file("etc/ssh/sshd_config", &sshd)
             .file(AUTHORIZED_KEYS, ssh_key)
             .file("etc/fstab", "")
@@ -83,23 +83,23 @@ impl Definition {
     }
 
     /// Sets a field of the manifest that the NixOS module writes.
-    pub(crate) fn declaring(self, field: &str, value: impl Into<Value>) -> Self {
+    pub(crate) fn manifest_field(self, field: &str, value: impl Into<Value>) -> Self {
         let mut manifest: Value =
-            serde_json::from_str(&self.files["deployinator.json"]).expect("the manifest is JSON");
+            serde_json::from_str(&self.files["deployinator.json"]).expect("the manifest should be JSON");
         manifest[field] = value.into();
         self.file("deployinator.json", &manifest.to_string())
     }
 
     /// Adds shell commands as `system.preSwitchChecks`.
-    pub(crate) fn checking(self, commands: &str) -> Self {
+    pub(crate) fn pre_switch_checks(self, commands: &str) -> Self {
         self.file("pre-switch-checks", &format!("#!/bin/sh\n{commands}\n"))
-            .declaring("pre_switch_checks", "@out@/pre-switch-checks")
+            .manifest_field("pre_switch_checks", "@out@/pre-switch-checks")
     }
 
     /// Sets a static inventory of this many hosts.
-    pub(crate) fn listing(self, hosts: u8) -> Self {
+    pub(crate) fn static_inventory(self, hosts: u8) -> Self {
         let host =
-            |it| json!({ "host": net::namespace(it), "address": format!("{}:{AGENT}", net::address(it)) });
+            |it| json!({ "host": net::namespace(it), "address": format!("{}:{AGENT_PORT}", net::address(it)) });
         self.set("inventory", json!({ "kind": "static", "hosts": (1..=hosts).map(host).collect::<Value>() }))
     }
 
@@ -158,7 +158,7 @@ impl Definition {
 
 /// Writes a file and its folders. A script becomes executable.
 pub(super) fn write_file(file: &Path, text: &str) -> Result<()> {
-    fs::create_dir_all(file.parent().context("a folder")?)?;
+    fs::create_dir_all(file.parent().context("missing parent directory")?)?;
     fs::write(file, text).with_context(|| format!("write {}", file.display()))?;
     let mode = if text.starts_with("#!") { 0o755 } else { 0o644 };
     Ok(fs::set_permissions(file, fs::Permissions::from_mode(mode))?)
@@ -187,8 +187,8 @@ fn settings(hosts: u8, ssh_key: &str) -> Value {
 }
 
 fn pairs(table: &Value) -> Vec<String> {
-    let given = table.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
-    given.map(|(key, value)| format!("{key} = {}", inline(value))).collect()
+    let entries = table.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    entries.map(|(key, value)| format!("{key} = {}", inline(value))).collect()
 }
 
 fn inline(value: &Value) -> String {

@@ -17,14 +17,14 @@ pub(crate) async fn change_overhead(fleet: &Fleet, service: &str) -> Result<f64>
     Ok(total / fleet.hosts.len() as f64)
 }
 
-/// The time from the grant of a failed trial until its host is back in service, and the part of it since the way back
+/// The time from the grant of a failed trial until its host is back in service, and the part of it since the revert
 /// began.
-pub(crate) async fn time_to_go_back(fleet: &Fleet, host: &Host) -> Result<(f64, f64)> {
+pub(crate) async fn revert_time(fleet: &Fleet, host: &Host) -> Result<(f64, f64)> {
     let (granted, settled) = last_change(fleet, "@system", host).await?;
-    let old = host.trial().and_then(|trial| trial.plan.old).context("the old system")?;
-    let is_way_back = |what: &str| what == format!("begin test {old}") || what == "begin reboot";
-    let began = timeline(host).into_iter().find(|(at, what)| granted < *at && is_way_back(what));
-    Ok((settled - granted, settled - began.context("the host did not go back")?.0))
+    let old = host.trial().and_then(|trial| trial.plan.old).context("missing old system")?;
+    let is_revert = |what: &str| what == format!("begin test {old}") || what == "begin reboot";
+    let began = timeline(host).into_iter().find(|(at, what)| granted < *at && is_revert(what));
+    Ok((settled - granted, settled - began.context("the host did not revert")?.0))
 }
 
 /// The start and end of a host's last change. An agent that has just rebooted may not have the newest events yet.

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     builder::NIX_CONFIG,
-    fleet::{AGENT, WAIT_TIMEOUT},
+    fleet::{AGENT_PORT, WAIT_TIMEOUT},
     net::{self, Net},
 };
 
@@ -107,15 +107,15 @@ impl Fleet {
         let name = &host.name;
         let etc = host.root.join("etc/deployinator");
         self.user.output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display())).await?;
-        let identity = format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT}\"\n", net::address(number));
+        let identity = format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT_PORT}\"\n", net::address(number));
         fs::write(etc.join("20-host.toml"), identity)?;
         Ok(host)
     }
 
     async fn first_release(&self) -> Result<()> {
-        self.shows("cluster show", &format!("{} voter", self.size)).await?;
+        self.wait_for_output("cluster show", &format!("{} voter", self.size)).await?;
         for host in &self.hosts {
-            self.shows("system status --output json", &format!("\"{}\"", host.name)).await?;
+            self.wait_for_output("system status --output json", &format!("\"{}\"", host.name)).await?;
         }
         self.set_policy("web", "soak = \"0s\"\ncanary = 9\nmax_unavailable = 9").await?;
         self.release_service("web-1").await?;
@@ -162,17 +162,17 @@ impl Fleet {
     }
 
     /// Checks that all hosts run and boot this system, and serve.
-    pub(crate) async fn is_on(&self, system: &str) -> Result<()> {
-        self.hosts.iter().try_for_each(|host| host.runs_and_boots(system))?;
-        self.serves().await
+    pub(crate) async fn assert_running(&self, system: &str) -> Result<()> {
+        self.hosts.iter().try_for_each(|host| host.assert_current_and_default(system))?;
+        self.wait_until_serving().await
     }
 
     /// Waits until the fleet reports all hosts in service.
-    pub(crate) async fn serves(&self) -> Result<()> {
+    pub(crate) async fn wait_until_serving(&self) -> Result<()> {
         wait("all hosts are in service", async || {
             let status = self.user.output("deployinator status web --output json").await?;
             let status: Value = serde_json::from_str(&status)?;
-            let hosts = status["services"][0]["hosts"].as_array().context("hosts")?;
+            let hosts = status["services"][0]["hosts"].as_array().context("missing hosts")?;
             let serving = hosts.iter().filter(|it| it["availability"] == "in" && it["change"].is_null());
             ensure!(serving.count() == self.hosts.len(), "{status}");
             self.service_pids().map(drop)
@@ -181,17 +181,17 @@ impl Fleet {
     }
 
     /// Repeats a command until its output contains `part`.
-    pub(crate) async fn shows(&self, arguments: &str, part: &str) -> Result<()> {
+    pub(crate) async fn wait_for_output(&self, arguments: &str, part: &str) -> Result<()> {
         let command = format!("deployinator {arguments}");
-        wait(&command, async || contains(&self.user.output(&command).await?, &[part])).await
+        wait(&command, async || assert_contains(&self.user.output(&command).await?, &[part])).await
     }
 
     /// Waits for a host whose trial of this system is at this stage, and returns its index.
-    pub(crate) async fn host_at(&self, system: &str, stage: Stage) -> Result<usize> {
+    pub(crate) async fn wait_for_stage(&self, system: &str, stage: Stage) -> Result<usize> {
         let is_there =
             |host: &Host| host.trial().is_some_and(|it| it.plan.new == system && it.stage == stage);
         wait(&format!("a trial is at {stage:?}"), async || {
-            self.hosts.iter().position(is_there).context("none")
+            self.hosts.iter().position(is_there).context("no host is at that stage")
         })
         .await
     }
@@ -228,7 +228,7 @@ pub(crate) async fn wait<T>(what: &str, attempt: impl AsyncFn() -> Result<T>) ->
     }
 }
 
-pub(crate) fn contains(text: &str, parts: &[&str]) -> Result<()> {
+pub(crate) fn assert_contains(text: &str, parts: &[&str]) -> Result<()> {
     ensure!(parts.iter().all(|part| text.contains(part)), "expected {parts:?} in: {text}");
     Ok(())
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use model::system::trial::Trial;
 use rustix::process::Signal;
 
-use super::{FILES, MEMORY, SHARED};
+use super::{FILES, TMPFS, SHARED};
 use crate::{
     machine::{cgroup, children, kill},
     net::{self, Net},
@@ -29,8 +29,8 @@ pub(crate) struct Host {
 impl Host {
     pub(super) fn new(net: &Net, number: u8, durable: &Path, programs: &Path) -> Result<Self> {
         let name = net::namespace(number);
-        let address = net.plug(number)?.to_string();
-        let dir = format!("{MEMORY}/{name}");
+        let address = net.add_host(number)?.to_string();
+        let dir = format!("{TMPFS}/{name}");
         let durable = durable.join(&name).display().to_string();
         net::run(&[&format!("{FILES}/create-disk"), &dir, &durable, &address])?;
         let root = Path::new(&dir).join("root");
@@ -90,7 +90,7 @@ impl Host {
     }
 
     /// Checks that the host runs this system, and that its next boot would start it.
-    pub(crate) fn runs_and_boots(&self, system: &str) -> Result<()> {
+    pub(crate) fn assert_current_and_default(&self, system: &str) -> Result<()> {
         let found = self.shell(
             "readlink -f /run/current-system /nix/var/nix/profiles/system
              grep -o -m 1 'init=[^ ]*' /boot/grub/grub.cfg

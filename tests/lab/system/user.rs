@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Definition, FILES, MEMORY, SHARED, definition::write_file};
+use super::{Definition, FILES, TMPFS, SHARED, definition::write_file};
 use crate::{
     builder::{Builder, NIX_CONFIG},
     cache::Cache,
@@ -35,20 +35,20 @@ pub(crate) struct User {
 
 impl User {
     pub(super) async fn new(hosts: u8) -> Result<Self> {
-        fs::create_dir_all(MEMORY)?;
-        net::run(&["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", MEMORY])?;
-        let memory = Path::new(MEMORY);
+        fs::create_dir_all(TMPFS)?;
+        net::run(&["mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", TMPFS])?;
+        let memory = Path::new(TMPFS);
         let user = Self {
             builder: Builder::new(memory)?,
             cache: Cache::start(&memory.join("cache"), (LAB_ADDRESS, 8092).into()).await?,
             home: memory.join("home"),
-            programs: Programs::find()?.agent.parent().context("a folder")?.to_owned(),
+            programs: Programs::find()?.agent.parent().context("missing parent directory")?.to_owned(),
             agents: (1..=hosts).map(|it| net::address(it).to_string()).collect::<Vec<_>>().join(","),
         };
         fs::create_dir(&user.home)?;
         fs::write(user.home.join("nix.secret"), user.builder.secret_key()?)?;
         let prepare = format!(
-            "mount --bind {MEMORY}/builder/nix /nix; mkdir {SHARED}
+            "mount --bind {TMPFS}/builder/nix /nix; mkdir {SHARED}
              ssh-keygen -q -t ed25519 -N '' -C '' -f id
              deployinator ca new lab; deployinator ca person ann"
         );
@@ -67,7 +67,7 @@ impl User {
 
     /// Builds a system that is neither signed nor in the cache.
     pub(crate) fn build(&self, label: &str, system: &Definition) -> Result<String> {
-        let files = tempfile::tempdir_in(MEMORY)?;
+        let files = tempfile::tempdir_in(TMPFS)?;
         system.write(files.path())?;
         let files = files.path().display();
         let programs = self.programs.display();
@@ -99,17 +99,17 @@ impl User {
     pub(crate) async fn shell(&self, script: &str, code: i32) -> Result<String> {
         println!("$ {script}");
         let mut child = self.command(&format!("exec 2>&1\n{script}")).stdout(Stdio::piped()).spawn()?;
-        let mut lines = BufReader::new(child.stdout.take().context("its output")?).lines();
+        let mut lines = BufReader::new(child.stdout.take().context("capture stdout")?).lines();
         let mut text = String::new();
         let started = Instant::now();
-        let ended = timeout(COMMAND_TIMEOUT, async {
+        let result = timeout(COMMAND_TIMEOUT, async {
             while let Some(line) = lines.next_line().await? {
                 println!("{:5.1} {line}", started.elapsed().as_secs_f64());
                 text += &(line + "\n");
             }
             child.wait().await
         });
-        let status = ended.await.with_context(|| script.to_owned())??;
+        let status = result.await.with_context(|| script.to_owned())??;
         ensure!(status.code() == Some(code), "{script}: {status} instead of {code}");
         Ok(text)
     }

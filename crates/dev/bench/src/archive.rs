@@ -46,7 +46,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let files = run.size(2, FILES);
     let rounds = run.size(1, 9);
     let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(&run.dir);
-    let dir = dir.with_context(|| format!("create a directory below {}", run.dir.display()))?;
+    let dir = dir.with_context(|| format!("create a directory in {}", run.dir.display()))?;
     let archive = pack(&write_release(dir.path(), files)?, dir.path())?;
     let packed = fs::metadata(&archive).context("read the archive's size")?.len() / 1_000_000;
     let address = serve(&archive, 2 * rounds)?;
@@ -56,7 +56,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut ratios = Vec::new();
     for round in 0..rounds {
         // A new fleet, so that the release is not staged yet. One host, so that nothing is passed on.
-        let fixture = Fixture::formed(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
+        let fixture = Fixture::start(&run.dir, FleetOptions { hosts: 1, ..FleetOptions::default() }).await?;
         let from = address.clone();
         let to = dir.path().join(round.to_string());
         let (unsynced, on_disk) = spawn_blocking(move || time_curl(&from, &to)).await.context("unpack")??;
@@ -107,14 +107,14 @@ pub(crate) fn pack(root: &Path, dir: &Path) -> Result<PathBuf> {
     let mut pack = Command::new(Programs::find()?.cli);
     let output = pack.arg("pack").arg(root).arg("-o").arg(dir).output().context("start deployinator")?;
     ensure!(output.status.success(), "pack: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8(output.stdout).context("the archive's name")?.trim().into())
+    Ok(String::from_utf8(output.stdout).context("invalid archive name")?.trim().into())
 }
 
 /// Serves an archive from memory for `times` requests. Returns its URL.
 fn serve(archive: &Path, times: usize) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").context("listen as a web server")?;
-    let name = archive.file_name().and_then(|name| name.to_str()).context("the archive's name")?;
-    let address = format!("http://{}/{name}", listener.local_addr().context("its address")?);
+    let name = archive.file_name().and_then(|name| name.to_str()).context("invalid archive name")?;
+    let address = format!("http://{}/{name}", listener.local_addr().context("read the local address")?);
     let bytes = fs::read(archive).context("read the archive")?;
     thread::spawn(move || origin::serve(&listener, &bytes, times));
     Ok(address)

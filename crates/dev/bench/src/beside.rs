@@ -31,7 +31,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 async fn serving(run: &Run, hosts: usize, beside: bool) -> Result<(Fixture, &'static str)> {
     let service = if beside { format!("beside = {BESIDE_PORT}\n") } else { String::new() };
     let fixture =
-        Fixture::formed(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() }).await?;
+        Fixture::start(&run.dir, FleetOptions { hosts, service, ..FleetOptions::default() }).await?;
     fixture.roll(0, &fixture.release("a", Service::default())?, &policy(1, Duration::ZERO)).await?;
     if beside {
         // The first overlap waits for its drain; the figures are of the later ones.

@@ -83,7 +83,7 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
         beside_fallback = true
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '200ms', fall = 1, rise = 1 }}\n"
     );
-    let fixture = Fixture::over_tls(
+    let fixture = Fixture::start_with_tls(
         &run.dir,
         FleetOptions { hosts, unprobed: true, service, ..FleetOptions::default() },
     )
@@ -161,7 +161,7 @@ async fn timed(command: &mut Command) -> Result<f64> {
 /// Starts Caddy in front of both ports of all hosts. It does not retry, so that a request to a stopped process fails.
 async fn caddy(fixture: &Fixture, checks: &str) -> Result<(Child, SocketAddr)> {
     let ips = || fixture.fleet.agents.iter().map(|agent| agent.address.ip());
-    let ip = ips().next().context("a host")?;
+    let ip = ips().next().context("no host found")?;
     let upstreams: Vec<_> = ips().map(|ip| format!("{ip}:{SERVICE_PORT} {ip}:{BESIDE_PORT}")).collect();
     let upstreams = upstreams.join(" ");
     let config = format!(

@@ -45,7 +45,7 @@ pub(crate) fn version(program: &Path) -> String {
 
 impl Etcd {
     /// Starts a cluster with its files in `dir`. The first client holds the lock.
-    pub(crate) async fn formed(program: &Path, dir: &Path) -> Result<Self> {
+    pub(crate) async fn start(program: &Path, dir: &Path) -> Result<Self> {
         let net = [crate::floor::rand_octet(), crate::floor::rand_octet()];
         let ip = |number: u8| IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number));
         let all: Vec<String> =

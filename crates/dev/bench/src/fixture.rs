@@ -60,15 +60,15 @@ pub(crate) fn since(from: SystemTime, to: SystemTime) -> Duration {
 
 impl Fixture {
     /// Starts a plaintext fleet without a release, and waits until it has formed.
-    pub(crate) async fn formed(parent: &Path, options: FleetOptions) -> Result<Self> {
+    pub(crate) async fn start(parent: &Path, options: FleetOptions) -> Result<Self> {
         let mut fixture =
             Self::create(parent, FleetOptions { plaintext: true, ..options }, Fleet::new).await?;
         fixture.form().await?;
         Ok(fixture)
     }
 
-    /// Like [`Self::formed`], with TLS. Comparisons with other tools and traffic counts use plaintext.
-    pub(crate) async fn over_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
+    /// Like [`Self::start`], with TLS. Comparisons with other tools and traffic counts use plaintext.
+    pub(crate) async fn start_with_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
         let mut fixture = Self::create(parent, options, Fleet::new).await?;
         fixture.form().await?;
         Ok(fixture)
@@ -85,7 +85,7 @@ impl Fixture {
     }
 
     /// A fleet with TLS that is not started.
-    pub(crate) async fn unstarted_over_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
+    pub(crate) async fn unstarted_with_tls(parent: &Path, options: FleetOptions) -> Result<Self> {
         Self::create(parent, options, Fleet::new).await
     }
 
@@ -101,7 +101,7 @@ impl Fixture {
         fleet: fn(&Path, &FleetOptions, Programs) -> Result<Fleet>,
     ) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("deployinator-bench-").tempdir_in(parent);
-        let dir = dir.with_context(|| format!("create a directory below {}", parent.display()))?;
+        let dir = dir.with_context(|| format!("create a directory in {}", parent.display()))?;
         let programs = Programs::find()?;
         let groups = GroupOptions { health_interval: Duration::from_millis(50), ..GroupOptions::default() };
         let balancer = Server::start(Options { groups, ..Options::default() }).await;
@@ -192,14 +192,14 @@ impl Fixture {
         let mut client = self.client(number).await?;
         let pushed = SystemTime::now();
         let push = self.push(&mut client, source, policy).await?;
-        let code = self.ended(&mut client, &push).await?;
+        let code = self.wait_for_rollout(&mut client, &push).await?;
         let ended = SystemTime::now();
         ensure!(code == 0, "rollout {} of {source} ended with exit code {code}", push.rollout);
         Ok(CompletedRollout { pushed, ended, id: push.rollout })
     }
 
     /// Waits until a rollout has ended, and returns its exit code.
-    pub(crate) async fn ended(
+    pub(crate) async fn wait_for_rollout(
         &self,
         client: &mut DeployinatorClient<api::Signing>,
         push: &v1::PushResponse,

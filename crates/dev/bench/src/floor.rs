@@ -37,7 +37,7 @@ struct NodeProcess {
 
 impl BareCluster {
     /// Starts three nodes with their files in `dir`, and waits for a leader.
-    pub(crate) async fn formed(dir: &Path) -> Result<Self> {
+    pub(crate) async fn start(dir: &Path) -> Result<Self> {
         let net: [u8; 2] = [rand_octet(), rand_octet()];
         let address =
             |number: u8| SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, net[0], net[1], number)), PORT);
@@ -53,10 +53,10 @@ impl BareCluster {
                 command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start a node")?;
             let requests = child.stdin.take();
             let responses = child.stdout.take();
-            let responses = BufReader::new(responses.context("a node's stdout")?).lines();
+            let responses = BufReader::new(responses.context("capture the node's stdout")?).lines();
             nodes.push(NodeProcess {
                 _child: child,
-                requests: requests.context("a node's stdin")?,
+                requests: requests.context("capture the node's stdin")?,
                 responses,
             });
         }
@@ -87,7 +87,7 @@ impl NodeProcess {
             .await
             .context("write to a bare node")?;
         let response = self.responses.next_line().await.context("read from a bare node")?;
-        let Some(response) = response else { bail!("a bare node ended") };
+        let Some(response) = response else { bail!("a bare node exited") };
         if response == node::NOT_LEADER {
             return Ok(None);
         }

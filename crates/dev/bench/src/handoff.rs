@@ -30,16 +30,16 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let times = run.size(5, 40);
     let agent = "log = \"info,agent=debug\"\nlog_format = \"json\"\n".to_owned();
     let fixture =
-        Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+        Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
     let policy = policy(1, Duration::ZERO);
     let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
         fixture.roll(0, release, &policy).await.context("stage both releases")?;
     }
-    let mut floor = BareCluster::formed(fixture.dir()).await?;
+    let mut floor = BareCluster::start(fixture.dir()).await?;
     let program = etcd::program();
     let mut etcd = match &program {
-        Some(program) => Some(Etcd::formed(program, fixture.dir()).await?),
+        Some(program) => Some(Etcd::start(program, fixture.dir()).await?),
         None => None,
     };
     let mut bare = Samples::default();

@@ -55,7 +55,7 @@ pub(crate) struct Usage {
     pub(crate) cpu: f64,
 }
 
-/// The processes of a fleet at rest, by pid.
+/// The processes of an idle fleet, by pid.
 struct Sample {
     agents: BTreeMap<u32, Role>,
     keepers: BTreeSet<u32>,
@@ -65,18 +65,18 @@ struct Sample {
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let options = FleetOptions { hosts: run.size(3, 10), ..FleetOptions::default() };
-    let fixture = Fixture::over_tls(&run.dir, options.clone()).await?;
+    let fixture = Fixture::start_with_tls(&run.dir, options.clone()).await?;
     roll(&fixture).await?;
     let off = sample(run, &fixture).await?;
     let mut section = summarize(run, &fixture, &off);
     drop(fixture);
 
-    let mut fixture = Fixture::unstarted_over_tls(&run.dir, options).await?;
+    let mut fixture = Fixture::unstarted_with_tls(&run.dir, options).await?;
     let mut receiver = monitoring::Receiver::configure(&mut fixture).await?;
     fixture.form().await?;
     let measured = async {
         roll(&fixture).await?;
-        receiver.notified_of(RELEASES.len()).await?;
+        receiver.wait_for_notifications(RELEASES.len()).await?;
         sample(run, &fixture).await
     };
     let on = tokio::select! {
@@ -142,7 +142,7 @@ fn compare(section: &mut Section, off: &Sample, on: &Sample) {
     let samples = on.agents.len();
     section.figures.extend([
         Figure::new(
-            "agent at rest with monitoring, maximum resident memory",
+            "idle agent with monitoring, maximum resident memory",
             format!("{highest:.2} MB"),
             samples,
         )
@@ -170,15 +170,15 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
         section.figures.push(figure.target(format!("≤ {limit} {unit}"), value <= limit));
     };
     figure(
-        "agent at rest, maximum resident memory",
+        "idle agent, maximum resident memory",
         highest(&agent_usage, |t| t.rss_mb),
         "MB",
         AGENT_MB,
         agents.len(),
     );
-    figure("agent at rest, maximum CPU use", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
+    figure("idle agent, maximum CPU use", highest(&agent_usage, |t| t.cpu), "%", AGENT_CPU, agents.len());
     figure(
-        "supervisor at rest, maximum resident memory",
+        "idle supervisor, maximum resident memory",
         highest(&keeper_usage, |t| t.rss_mb),
         "MB",
         KEEPER_MB,
@@ -217,7 +217,7 @@ fn summarize(run: &Run, fixture: &Fixture, Sample { agents, keepers, usage, inte
     let hosts = fixture.fleet.agents.len();
     let seconds = interval.as_secs();
     section.notes.push(format!(
-        "{hosts} hosts with TLS and the default timers, at rest for {seconds} s; 1 MB is 1,000,000 bytes."
+        "{hosts} hosts with TLS and the default timers, idle for {seconds} s; 1 MB is 1,000,000 bytes."
     ));
     section
 }
@@ -265,7 +265,7 @@ pub(crate) async fn watch(pids: &[u32], interval: Duration) -> Result<BTreeMap<u
 fn cpu_time(pid: u32) -> Result<Duration> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).with_context(|| format!("read {path}"))?;
-    let (_, fields) = text.rsplit_once(") ").with_context(|| format!("{path} names no process"))?;
+    let (_, fields) = text.rsplit_once(") ").with_context(|| format!("parse {path}"))?;
     // utime and stime, in proc_pid_stat(5).
     let ticks = fields.split(' ').skip(11).take(2).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(Duration::from_millis(10 * ticks))
@@ -284,6 +284,6 @@ fn memory(pid: u32) -> Result<(f64, f64)> {
 }
 
 fn size_mb(path: &Path) -> f64 {
-    #[allow(clippy::cast_precision_loss, reason = "programs are smaller than that")]
+    #[allow(clippy::cast_precision_loss, reason = "file sizes fit in an f64")]
     fs::metadata(path).map_or(0.0, |metadata| metadata.len() as f64 / 1e6)
 }

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const START_DELAY: Duration = Duration::from_millis(40);
 
 /// The log message of a new leader.
-const LEADS: &str = "this agent leads";
+const ELECTED_MESSAGE: &str = "this agent leads";
 
 /// How the leader is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ struct Failover {
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let agent = "log_format = \"json\"\n".to_owned();
     let mut fixture =
-        Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
+        Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, agent, ..FleetOptions::default() }).await?;
     let service = Service { start: START_DELAY, ..Service::default() };
     let releases = [fixture.release("a", service)?, fixture.release("b", service)?];
     for release in &releases {
@@ -99,9 +99,9 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 /// Starts a rollout, and ends the leader while another host is in the middle of its change.
 async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> Result<Failover> {
     let status = wait_until_steady(fixture).await?;
-    let leader = status.leader.context("a leader")?;
-    let victim = fixture.fleet.number(&leader).context("the leader's host")?;
-    let survivor = (0..HOSTS).find(|number| *number != victim).context("another host")?;
+    let leader = status.leader.context("missing leader")?;
+    let victim = fixture.fleet.number(&leader).context("unknown leader")?;
+    let survivor = (0..HOSTS).find(|number| *number != victim).context("no surviving host")?;
     let mut client = fixture.client(survivor).await?;
     let push = fixture.push(&mut client, release, &policy(1, Duration::ZERO)).await?;
     let mut events = follow(fixture, survivor, push.after).await?;
@@ -132,7 +132,7 @@ async fn measure_failover(fixture: &mut Fixture, release: &str, loss: Loss) -> R
         fixture.fleet.stop(victim).await?;
     }
     fixture.fleet.start(victim)?;
-    let code = fixture.ended(&mut client, &push).await?;
+    let code = fixture.wait_for_rollout(&mut client, &push).await?;
     ensure!(code == 0, "rollout {} ended with exit code {code}", push.rollout);
     Ok(Failover { elected: since(lost_at, elected), resumed: since(lost_at, resumed) })
 }
@@ -168,8 +168,8 @@ async fn follow(
     let mut stream = fixture.client(number).await?.events(request).await?.into_inner();
     let (sender, receiver) = mpsc::unbounded_channel();
     tokio::spawn(async move {
-        while let Ok(Some(answer)) = stream.message().await {
-            if let Some(Item::Event(event)) = answer.item
+        while let Ok(Some(response)) = stream.message().await {
+            if let Some(Item::Event(event)) = response.item
                 && sender.send((SystemTime::now(), event)).is_err()
             {
                 return;
@@ -187,7 +187,7 @@ async fn new_leader(logs: &[impl AsRef<Path>], from: SystemTime) -> Result<Syste
         for log in logs {
             let lines = agentlog::read(log.as_ref())?.into_iter();
             elected.extend(
-                lines.filter(|line| line.fields.message == LEADS && line.at >= from).map(|line| line.at),
+                lines.filter(|line| line.fields.message == ELECTED_MESSAGE && line.at >= from).map(|line| line.at),
             );
         }
         if let Some(first) = elected.into_iter().min() {

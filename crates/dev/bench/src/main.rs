@@ -62,7 +62,7 @@ struct Arguments {
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the result into docs/benchmarks.md, below the working directory.
+    /// Write the result into docs/benchmarks.md, relative to the working directory.
     #[arg(long)]
     write: bool,
     /// Parent of the state directories. Choose one on the disk to measure.
@@ -97,7 +97,7 @@ enum Part {
     Push,
     /// The pause when the leader is killed, and when it is stopped.
     Leader,
-    /// Memory and processor of a fleet at rest, and the size of the programs.
+    /// Memory and CPU use of an idle fleet, and the size of the programs.
     Idle,
     /// Memory and processor time of a check responder, compared with a keeper.
     Responder,
@@ -148,7 +148,7 @@ impl Part {
             Self::Handoff => "Handoff of a slot",
             Self::Push => "Push to first host draining",
             Self::Leader => "Loss of the leader",
-            Self::Idle => "Footprint at rest",
+            Self::Idle => "Idle footprint",
             Self::Responder => "The check responder",
             Self::Traffic => "Traffic between agents",
             Self::Archive => "Fetching an archive",
@@ -228,7 +228,7 @@ fn main() -> ExitCode {
 async fn bench(arguments: Arguments) -> Result<()> {
     let command =
         std::env::args().skip(1).fold("cargo xtask bench".to_owned(), |line, word| format!("{line} {word}"));
-    let machine = Machine::here(&arguments.dir);
+    let machine = Machine::detect(&arguments.dir);
     let mut report = Report { command, version: report::version(), machine, sections: Vec::new() };
     let is_selected = |part: &Part| arguments.only.is_empty() || arguments.only.contains(part);
     let mut failed = Vec::new();

@@ -29,12 +29,12 @@ pub(crate) fn serve(listener: &TcpListener, bytes: &[u8], requests: usize) {
     thread::scope(|scope| {
         for stream in listener.incoming().take(requests).flatten() {
             // The client reports a failed transfer.
-            scope.spawn(move || drop(answer(&stream, bytes)));
+            scope.spawn(move || drop(respond(&stream, bytes)));
         }
     });
 }
 
-fn answer(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<()> {
+fn respond(mut stream: &TcpStream, bytes: &[u8]) -> io::Result<()> {
     for line in BufReader::new(stream).lines() {
         if line?.is_empty() {
             break;

@@ -51,7 +51,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
 
 async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<()> {
     let Case { hosts, slots, times } = *case;
-    let fixture = Fixture::formed(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
+    let fixture = Fixture::start(dir, FleetOptions { hosts, ..FleetOptions::default() }).await?;
     let policy = policy(slots, SOAK);
     fixture.roll(0, &fixture.release("r0", SERVICE)?, &policy).await?;
     let load = Load::start(LoadOptions {

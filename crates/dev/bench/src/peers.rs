@@ -123,13 +123,13 @@ async fn measure_kill(peer: &mut Peer) -> Result<usize> {
         sleep(Duration::from_millis(10)).await;
     };
     let group =
-        tool.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the tool's process")?;
+        tool.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("missing pid of the tool")?;
     kill_process_group(group, Signal::KILL)?;
     tool.wait().await?;
     if peer.tool == Tool::Deployinator {
         // Agents do the work, so kill this host's agent too. Then restart it, as systemd would.
         let fleet = &mut peer.fixture.fleet;
-        let number = fleet.number(&host).context("the host that changes")?;
+        let number = fleet.number(&host).context("unknown host in the timeline")?;
         fleet.kill(number)?;
         sleep(Duration::from_secs(1)).await;
         fleet.start(number)?;

@@ -16,7 +16,7 @@ use crate::{
 const HOSTS: usize = 3;
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
-    let fixture = Fixture::formed(&run.dir, FleetOptions { hosts: HOSTS, ..FleetOptions::default() }).await?;
+    let fixture = Fixture::start(&run.dir, FleetOptions { hosts: HOSTS, ..FleetOptions::default() }).await?;
     let policy = policy(1, Duration::ZERO);
     let releases = [fixture.release("a", Service::default())?, fixture.release("b", Service::default())?];
     for release in &releases {
@@ -32,7 +32,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         let client = &mut clients[push % HOSTS];
         let pushed = SystemTime::now();
         let response = fixture.push(client, &releases[push % 2], &policy).await?;
-        let code = fixture.ended(client, &response).await?;
+        let code = fixture.wait_for_rollout(client, &response).await?;
         ensure!(code == 0, "rollout {} ended with exit code {code}", response.rollout);
         let out = [TargetState::Draining, TargetState::Absent];
         let target_changes = fixture.target_changes();

@@ -101,7 +101,7 @@ pub(crate) struct Report {
 
 impl Machine {
     /// This machine; `dir` is on the disk that is measured.
-    pub(crate) fn here(dir: &Path) -> Self {
+    pub(crate) fn detect(dir: &Path) -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name))?;
@@ -178,20 +178,20 @@ impl Report {
 
     /// A section for the manual, which has only results.
     fn published(&self, section: &Section) -> String {
-        format!("{}\nMeasured with version {}.\n", section.for_the_page().markdown(), self.version)
+        format!("{}\nMeasured with version {}.\n", section.without_diagnostics().markdown(), self.version)
     }
 
     /// Updates the results in the page at `path`. Sections that this run did not measure are kept.
     pub(crate) fn write(&self, path: &Path) -> anyhow::Result<()> {
         use anyhow::Context as _;
         let before = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-        let after = self.written(&before);
+        let after = self.updated_page(&before);
         let after = after
             .with_context(|| format!("{}: the lines {BEGIN} and {END} are not both there", path.display()))?;
         fs::write(path, after).with_context(|| format!("write {}", path.display()))
     }
 
-    fn written(&self, page: &str) -> Option<String> {
+    fn updated_page(&self, page: &str) -> Option<String> {
         let sections = Part::ALL.into_iter().filter_map(|part| {
             let fresh = self.sections.iter().find(|section| section.part == part);
             fresh.map(|section| self.published(section)).or_else(|| existing_section(page, part))
@@ -221,7 +221,7 @@ fn replace_results(page: &str, measured: &str) -> Option<String> {
 
 impl Section {
     /// Drops the targets and the diagnostic tables. The terminal and `--json` have both.
-    fn for_the_page(&self) -> Self {
+    fn without_diagnostics(&self) -> Self {
         let mut section = self.clone();
         section.figures.iter_mut().for_each(|figure| figure.target = None);
         if matches!(self.part, Part::Overhead | Part::Leader | Part::Archive) {
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     fn report(part: Part, what: &str) -> Report {
-        let machine = Machine::here(Path::new("/"));
+        let machine = Machine::detect(Path::new("/"));
         let figures = vec![Figure::new(what, "1", 1)];
         let tables = Vec::new();
         let notes = Vec::new();
@@ -269,9 +269,9 @@ mod tests {
     #[test]
     fn write_keeps_sections_that_were_not_measured() {
         let page = format!("before\n{BEGIN}\nnothing yet\n{END}\nafter\n");
-        let page = report(Part::Push, "push one").written(&page).unwrap();
-        let page = report(Part::Overhead, "overhead one").written(&page).unwrap();
-        let page = report(Part::Push, "push two").written(&page).unwrap();
+        let page = report(Part::Push, "push one").updated_page(&page).unwrap();
+        let page = report(Part::Overhead, "overhead one").updated_page(&page).unwrap();
+        let page = report(Part::Push, "push two").updated_page(&page).unwrap();
         let at = |text: &str| page.find(text);
         assert!(at("overhead one").is_some() && at("overhead one") < at("push two"), "{page}");
         assert_eq!((at("push one"), at("nothing yet")), (None, None), "{page}");
@@ -286,9 +286,9 @@ mod tests {
             report.sections[0].tables.push(Table::new("Times", ["measurement", "p50"]));
             report.sections[0].notes.push("A note.".into());
             let has = |text: &str| (text.contains("Times"), text.contains("A note."));
-            let written = report.written(&page).unwrap();
-            assert!(written.contains("one figure"), "{written}");
-            assert_eq!(has(&written), (stays, stays), "{written}");
+            let updated_page = report.updated_page(&page).unwrap();
+            assert!(updated_page.contains("one figure"), "{updated_page}");
+            assert_eq!(has(&updated_page), (stays, stays), "{updated_page}");
             assert_eq!(has(&report.page()), (true, true));
         }
     }
@@ -298,8 +298,8 @@ mod tests {
         let mut report = report(Part::Push, "one figure");
         report.sections[0].figures[0] = Figure::new("one figure", "2", 1).target("≤ 1", false);
         assert!(report.page().contains("| 2 (target ≤ 1: **missed**) |"), "{}", report.page());
-        let written = report.written(&format!("{BEGIN}\n{END}\n")).unwrap();
-        assert!(written.contains("| one figure | 2 | 1 |"), "{written}");
+        let updated_page = report.updated_page(&format!("{BEGIN}\n{END}\n")).unwrap();
+        assert!(updated_page.contains("| one figure | 2 | 1 |"), "{updated_page}");
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         "probe = {{ kind = 'http', path = '/healthz' }}
         balancer = {{ kind = 'check', port = {CHECK_PORT}, interval = '{INTERVAL:?}', fall = 5, rise = 2 }}\n"
     );
-    let fixture = Fixture::formed(
+    let fixture = Fixture::start(
         &run.dir,
         FleetOptions { hosts: 1, unprobed: true, service, ..FleetOptions::default() },
     )

@@ -55,22 +55,22 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     let leader = fixture.fleet.status().await?.leader.and_then(|leader| fixture.fleet.number(&leader));
     let pid = leader.and_then(|leader| fixture.fleet.agents[leader].pid()).context("find the leader")?;
-    let rest = Duration::from_millis(if run.quick { 100 } else { 10_000 });
-    tokio::time::sleep(rest).await;
+    let idle_time = Duration::from_millis(if run.quick { 100 } else { 10_000 });
+    tokio::time::sleep(idle_time).await;
     let first = fixture.fleet.agents[..VOTERS].iter().filter_map(|agent| agent.pid());
-    let usage = idle::watch(&Vec::from_iter(first.chain([pid])), rest).await?;
+    let usage = idle::watch(&Vec::from_iter(first.chain([pid])), idle_time).await?;
     let idle::Usage { rss_mb, cpu, .. } = usage[&pid];
     let max_mb = usage.values().map(|usage| usage.rss_mb).fold(0.0, f64::max);
     let figure = |what: String, value: f64, unit| {
         Figure::new(what, format!("{value:.0} {unit}"), 1).number(value, unit)
     };
-    let memory = figure(format!("leader of {hosts} at rest, resident memory"), rss_mb, "MB");
+    let memory = figure(format!("idle leader of {hosts}, resident memory"), rss_mb, "MB");
     let mut section = run.section();
     section.figures = vec![
         figure(format!("rollout over {hosts} hosts, {slots} at once"), took.as_secs_f64(), "s"),
-        figure(format!("leader of {hosts} at rest, CPU use"), cpu, "%"),
+        figure(format!("idle leader of {hosts}, CPU use"), cpu, "%"),
         if hosts >= 1000 { memory.target(format!("< {LEADER_MB} MB"), rss_mb < LEADER_MB) } else { memory },
-        figure(format!("voter of {hosts} at rest, maximum resident memory"), max_mb, "MB"),
+        figure(format!("idle voter of {hosts}, maximum resident memory"), max_mb, "MB"),
     ];
     section.notes.push(format!("Hosts report every {} s (`--sighting`).", run.sighting_s));
     Ok(section)

@@ -21,8 +21,8 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let hosts = run.size(2, 10);
     let times = run.size(1, 9);
     let options = || FleetOptions { hosts, ..FleetOptions::default() };
-    let without = Fixture::formed(&run.dir, options()).await?;
-    let with = Fixture::over_tls(&run.dir, options()).await?;
+    let without = Fixture::start(&run.dir, options()).await?;
+    let with = Fixture::start_with_tls(&run.dir, options()).await?;
     let mut ratios = Vec::new();
     for number in 0..=times {
         let plain = roll(&without, number).await?;

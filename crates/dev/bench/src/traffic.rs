@@ -47,7 +47,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
     let mut table = Table::new(
         "Traffic per fleet size",
-        ["hosts", "per host and rollout", "messages", "per host and second at rest", "messages"],
+        ["hosts", "per host and rollout", "messages", "per host and second when idle", "messages"],
     );
     for measured in &all {
         let Measured { hosts, idle_bytes, idle_messages, rollout_bytes, rollout_messages } = measured;
@@ -101,28 +101,28 @@ async fn measure_fleet(run: &Run, dir: &Path, hosts: usize) -> Result<Measured> 
     for release in &releases {
         fixture.roll(0, release, &policy).await?;
     }
-    let (rest, interval) = if run.quick { (0, 500) } else { (1, 10_000) };
-    sleep(SETTLE_TIME * rest).await;
+    let (settle_factor, interval) = if run.quick { (0, 500) } else { (1, 10_000) };
+    sleep(SETTLE_TIME * settle_factor).await;
     let before = meter.count();
     let began = Instant::now();
     sleep(Duration::from_millis(interval)).await;
-    let at_rest = meter.count().since(before).divided_by(began.elapsed().as_secs_f64());
+    let idle = meter.count().since(before).divided_by(began.elapsed().as_secs_f64());
     let before = meter.count();
     let began = Instant::now();
     for number in 0..ROLLOUTS {
         fixture.roll(0, &releases[number % 2], &policy).await?;
     }
-    let rolled = meter.count().since(before);
+    let total = meter.count().since(before);
     let seconds = began.elapsed().as_secs_f64();
     let hosts_f = f64::from(u32::try_from(hosts)?);
     let rollouts = f64::from(u32::try_from(ROLLOUTS)?);
-    let per_rollout = |all: f64, rest: f64| (all - rest * seconds) / rollouts / hosts_f;
-    let Count { bytes, messages } = rolled;
+    let per_rollout = |all: f64, idle_rate: f64| (all - idle_rate * seconds) / rollouts / hosts_f;
+    let Count { bytes, messages } = total;
     Ok(Measured {
         hosts,
-        idle_bytes: at_rest.bytes / hosts_f,
-        idle_messages: at_rest.messages / hosts_f,
-        rollout_bytes: per_rollout(bytes, at_rest.bytes),
-        rollout_messages: per_rollout(messages, at_rest.messages),
+        idle_bytes: idle.bytes / hosts_f,
+        idle_messages: idle.messages / hosts_f,
+        rollout_bytes: per_rollout(bytes, idle.bytes),
+        rollout_messages: per_rollout(messages, idle.messages),
     })
 }

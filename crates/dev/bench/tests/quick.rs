@@ -35,7 +35,7 @@ const PARTS: [(&str, usize); 16] = [
 #[test]
 #[ignore = "stress test"]
 fn quick_run_measures_every_part_and_cleans_up() {
-    demo::programs::Programs::find().expect("the programs to measure");
+    demo::programs::Programs::find().expect("the binaries should be built");
     let dir = tempfile::TempDir::new().unwrap();
     let result = dir.path().join("result.json");
     let states = dir.path().join("states");

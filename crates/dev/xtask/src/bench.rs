@@ -23,15 +23,15 @@ pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<Exi
         return Ok(ExitCode::FAILURE);
     };
     let mut command = Command::new(&binary);
-    let words = args.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
-    if lab::is_root() && (words.contains("image") || !words.contains("--only")) {
+    let command_line = args.iter().map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    if lab::is_root() && (command_line.contains("image") || !command_line.contains("--only")) {
         images::prepare()?;
         command.env("BENCH_DEBIAN_ROOT", images::debian_root(shell)?);
     }
-    if words.contains("deploy") || !words.contains("--only") {
+    if command_line.contains("deploy") || !command_line.contains("--only") {
         command.env("PATH", proxies::path_with_caddy(shell)?).env("BENCH_HAS_CADDY", "1");
     }
-    // The result is written below the root of the repository.
+    // The result is written under the root of the repository.
     let error = command.args(args).current_dir(shell.root()).exec();
     Err(error).with_context(|| format!("run {}", binary.display()))
 }

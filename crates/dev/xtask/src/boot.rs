@@ -26,7 +26,7 @@ pub(crate) fn check_guest(shell: &Shell) -> Result<StepResult> {
     let agent =
         build::executable_of_workspace(shell, "deployinatord")?.context("the workspace does not compile")?;
     let mut command = Command::new(shell.root().join("tests/guest/run"));
-    command.arg(agent.parent().context("the agent is in no directory")?);
+    command.arg(agent.parent().context("the agent's path has no parent")?);
     command.arg(Metadata::of_workspace(shell)?.target_directory.join("guest"));
     Ok(shell.run(command)?.into())
 }

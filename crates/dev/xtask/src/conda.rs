@@ -34,7 +34,7 @@ impl Conda {
         command.arg("--prefix").arg(folder).args(packages).stdin(Stdio::null());
         let what = describe(&command);
         let ran = shell.run(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
+        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
         Ok(())
     }
 }

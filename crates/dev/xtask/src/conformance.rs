@@ -36,7 +36,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     };
     let ran = shell.run(command)?;
     if !ran.succeeded {
-        return Ok(StepResult::Failed { report: ran.unseen });
+        return Ok(StepResult::Failed { report: ran.unprinted_output });
     }
     Ok(StepResult::Passed { notes: ran.output.lines().last().map(str::to_owned).into_iter().collect() })
 }

@@ -24,7 +24,7 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     testing::check_suite(shell, &Runner::new(run), Suite::Images, vec![build])
 }
 
-/// A Debian 12 with Python and its PostgreSQL client, from this machine's mirror. It is made once.
+/// A Debian 12 with Python and its PostgreSQL client, from this machine's mirror. It is created on first use.
 pub(crate) fn debian_root(shell: &Shell) -> Result<PathBuf> {
     let root = Metadata::of_workspace(shell)?.target_directory.join("debian-root");
     if root.exists() {

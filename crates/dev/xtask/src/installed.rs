@@ -27,7 +27,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let ran = shell.run(resolve(shell, true))?;
     if !ran.succeeded {
         let text = format!(
-            "does not fit the manifests; `cargo xtask fix` regenerates it\n{}",
+            "does not match the manifests; `cargo xtask fix` regenerates it\n{}",
             ran.output.trim_end()
         );
         return Ok(StepResult::from_problems(vec![Problem::of(LOCK, text)]));
@@ -48,7 +48,7 @@ pub(crate) fn lock(shell: &Shell) -> Result<()> {
     let command = resolve(shell, false);
     let what = describe(&command);
     let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
+    ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use crate::{build::WITH_AWS, metadata::Metadata, shell::Shell, verify::StepResul
 
 pub(crate) fn fmt(shell: &Shell) -> Result<StepResult> {
     let mut ran = shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
-    ran.unseen.push_str("`cargo fmt --all` formats the sources");
+    ran.unprinted_output.push_str("`cargo fmt --all` formats the sources");
     Ok(ran.into())
 }
 

@@ -1,4 +1,4 @@
-//! Type-checks the command line, xtask and their tests for macOS. Nothing is linked or run, so this needs no Mac and no Apple SDK.
+//! Type-checks the CLI, xtask and their tests for macOS. Nothing is linked or run, so no Mac or Apple SDK is needed.
 
 use std::{
     fs,
@@ -24,7 +24,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     for setting in build_script_overrides(&lock)? {
         command.arg("--config").arg(format!("target.{TARGET}.{setting}"));
     }
-    // With `--target`, these flags do not apply to build scripts. Cargo caps the lints of other people's crates.
+    // With `--target`, these flags do not apply to build scripts. Cargo caps the lints of third-party crates.
     command.env("RUSTFLAGS", "--deny warnings");
     use_own_folder(&mut command, &Metadata::of_workspace(shell)?.target_directory.join("macos"));
     Ok(shell.compile(command)?.into())

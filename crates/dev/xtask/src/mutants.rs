@@ -143,7 +143,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     forming.arg("--forming").env_remove(SWITCH);
     let formed = shell.run(forming)?;
     if !formed.succeeded {
-        return Ok(StepResult::Failed { report: formed.unseen });
+        return Ok(StepResult::Failed { report: formed.unprinted_output });
     }
     replay::check(shell, &binary, &wanted)?;
     let missed = missed(&wanted, &search(&binary, &wanted, SEEDS)?);

@@ -16,7 +16,7 @@ use crate::{
     shell::{Shell, describe},
 };
 
-/// Installs what is missing below `tools`, and returns `path` with Node.js and the packages' programs.
+/// Installs what is missing under `tools`, and returns `path` with Node.js and the packages' programs.
 pub(crate) fn prepare(shell: &Shell, tools: &Path, packages: &[&str], path: &OsStr) -> Result<OsString> {
     let mut folders = vec![tools.join("npm/node_modules/.bin")];
     if !has_usable_node() {
@@ -62,7 +62,7 @@ fn install_npm_packages(shell: &Shell, folder: &Path, packages: &[&str], path: &
     command.args(["--engine-strict", "--prefix"]).arg(folder).args(packages).env("PATH", path);
     let what = describe(&command);
     let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
+    ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
     fs::write(&record, wanted).with_context(|| format!("write {}", record.display()))
 }
 

@@ -175,7 +175,7 @@ impl Packages<'_> {
         command.env("CARGO_TARGET_DIR", &self.built.target_directory);
         let what = describe(&command);
         let ran = self.shell.run(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
+        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Programs from PyPI, in virtual environments below the target directory. Needs Python with venv and pip.
+//! Programs from PyPI, in virtual environments under the target directory. Needs Python with venv and pip.
 
 use std::{
     fs,
@@ -38,7 +38,7 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
     if folder.exists() {
         fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
     }
-    eprintln!("installing {requirements} below {}; once, for about 20 s", folder.display());
+    eprintln!("installing {requirements} in {}; once, for about 20 s", folder.display());
     run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
     run(
         shell,

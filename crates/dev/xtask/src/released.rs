@@ -24,12 +24,12 @@ pub(crate) const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc145
 pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
 pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
-/// The patched dependency. It must be at today's path, or openraft would be compiled again.
+/// The patched dependency. It must be at its current path, or openraft would be compiled again.
 const PATCHED: &str = "base2histogram";
 /// The crate that gives the dependencies of a release the features that they have today.
 const FEATURES: &str = "todays-features";
 
-fn can_be_built(root: &Path, target: &Path, releases: &[&str]) -> Result<()> {
+fn check_prerequisites(root: &Path, target: &Path, releases: &[&str]) -> Result<()> {
     for release in releases.iter().filter(|release| !is_built(&release_dir(target, release))) {
         let missing = setup::missing(&["git", "tar"]);
         ensure!(missing.is_empty(), "{} not found\n{}", missing.join(" and "), advice(release));
@@ -51,7 +51,7 @@ fn is_built(release_dir: &Path) -> bool {
 /// Builds the releases that are missing.
 pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
-    can_be_built(shell.root(), &target, releases)?;
+    check_prerequisites(shell.root(), &target, releases)?;
     // Newest first, because most tests need only that one.
     for release in releases.iter().rev() {
         let to = release_dir(&target, release);
@@ -64,14 +64,14 @@ pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
             fs::remove_dir_all(&source).with_context(|| format!("remove {}", source.display()))?;
         }
         unpack(shell, release, &source.join(release))?;
-        lay_out(shell.root(), &source, release)?;
+        create_workspace(shell.root(), &source, release)?;
         let mut command = shell.cargo(["build", "--workspace"]);
         command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])).current_dir(&source);
         // Share intermediate artifacts, but not the binaries, whose names would collide with the current ones.
         command.env("CARGO_BUILD_BUILD_DIR", &target).env("CARGO_TARGET_DIR", &to);
         let what = describe(&command);
         let built = shell.compile(command)?;
-        ensure!(built.succeeded, "{what}, in {}\n{}", source.display(), built.unseen);
+        ensure!(built.succeeded, "{what}, in {}\n{}", source.display(), built.unprinted_output);
     }
     Ok(())
 }
@@ -87,7 +87,7 @@ fn unpack(shell: &Shell, release: &str, to: &Path) -> Result<()> {
     let mut tar = Command::new("tar");
     tar.arg("-xf").arg(&file).arg("-C").arg(to);
     let status = tar.status().with_context(|| format!("start {}", describe(&tar)))?;
-    ensure!(status.success(), "{} ended with {status}", describe(&tar));
+    ensure!(status.success(), "{} failed with {status}", describe(&tar));
     fs::remove_file(&file).with_context(|| format!("remove {}", file.display()))
 }
 
@@ -108,7 +108,7 @@ fn advice(release: &str) -> String {
 
 /// Creates a workspace whose members are nested one folder deeper than the current ones. Cargo identifies crates by
 /// their path from the workspace root, and would otherwise confuse the two versions.
-fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
+fn create_workspace(root: &Path, source: &Path, release: &str) -> Result<()> {
     let manifest = |path: PathBuf| -> Result<Table> {
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         toml::from_str(&text).with_context(|| format!("parse {}", path.display()))
@@ -122,7 +122,7 @@ fn lay_out(root: &Path, source: &Path, release: &str) -> Result<()> {
     for folder in [&source.join(patch), &features.join("src")] {
         fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     }
-    let unifying = toml::to_string(&foreign_features(manifest(root.join(features::MANIFEST))?))?;
+    let unifying = toml::to_string(&third_party_features(manifest(root.join(features::MANIFEST))?))?;
     let files = [
         (source.join("Cargo.toml"), nested),
         (features.join("Cargo.toml"), unifying),
@@ -145,7 +145,7 @@ fn patch_path(manifest: &Table) -> Result<&str> {
 }
 
 /// The current `features` crate without its workspace dependencies. It is renamed, because a release may have its own.
-fn foreign_features(mut manifest: Table) -> Table {
+fn third_party_features(mut manifest: Table) -> Table {
     let package = [("name", FEATURES), ("version", "0.0.0"), ("edition", "2024")];
     manifest
         .insert("package".to_owned(), Table::from_iter(package.map(|(k, v)| (k.into(), v.into()))).into());
@@ -163,7 +163,7 @@ fn nested_manifest(mut old: Table, current: &Table, folder: &str) -> Result<Tabl
     let dependencies = |manifest: &Table| manifest.get("workspace")?.get("dependencies")?.as_table().cloned();
     let profiles = current.get("profile").cloned();
     let current = dependencies(current);
-    let current = current.context("today's Cargo.toml has no [workspace.dependencies]")?;
+    let current = current.context("the current Cargo.toml has no [workspace.dependencies]")?;
     if let Some(mut profiles) = profiles {
         // Only dependencies are shared. The release's own crates run too little to be worth optimising.
         let packages = profiles.get_mut("dev").and_then(|dev| dev.get_mut("package")?.as_table_mut());
@@ -209,14 +209,14 @@ mod tests {
     #[test]
     fn history_is_needed_only_for_unbuilt_releases() {
         let folder = std::env::temp_dir().join(format!("deployinator-released-{}", std::process::id()));
-        let error = can_be_built(&std::env::temp_dir(), &folder, &RELEASES).unwrap_err();
+        let error = check_prerequisites(&std::env::temp_dir(), &folder, &RELEASES).unwrap_err();
         assert!(error.to_string().contains("`git fetch --unshallow`"), "{error}");
         for release in RELEASES {
             let programs = release_dir(&folder, release).join("debug");
             fs::create_dir_all(&programs).unwrap();
             PROGRAMS.iter().for_each(|program| fs::write(programs.join(program), "").unwrap());
         }
-        let built = can_be_built(&std::env::temp_dir(), &folder, &RELEASES);
+        let built = check_prerequisites(&std::env::temp_dir(), &folder, &RELEASES);
         fs::remove_dir_all(&folder).unwrap();
         built.unwrap();
     }

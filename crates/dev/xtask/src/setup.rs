@@ -71,7 +71,7 @@ pub(crate) fn setup(options: &Options) -> Result<ExitCode> {
             println!("  already installed");
             continue;
         }
-        println!("  installs the Debian packages {} for {}", part.packages.join(", "), missing.join(", "));
+        println!("  needs the Debian packages {} for {}", part.packages.join(", "), missing.join(", "));
         if !options.list {
             install(part.packages)?;
         }
@@ -102,7 +102,7 @@ fn install(packages: &[&str]) -> Result<()> {
             continue;
         }
         let file = Path::new(marker);
-        println!("  writes {marker}, so that {package} does not start on this machine");
+        println!("  writing {marker}, so that {package} does not start on this machine");
         let written = fs::create_dir_all(file.parent().unwrap_or(file)).and_then(|()| fs::write(file, ""));
         written.with_context(|| format!("write {marker}"))?;
     }
@@ -113,11 +113,11 @@ fn install(packages: &[&str]) -> Result<()> {
 }
 
 fn disable_service(name: &str) -> Result<()> {
-    println!("  stops and disables the system service {name}");
+    println!("  stopping and disabling the system service {name}");
     for (program, action) in [("invoke-rc.d", "stop"), ("update-rc.d", "disable")] {
         let status = Command::new(program).args([name, action]).status();
         let status = status.with_context(|| format!("run {program}"))?;
-        ensure!(status.success(), "`{program} {name} {action}` ended with {status}: disable {name} by hand");
+        ensure!(status.success(), "`{program} {name} {action}` failed with {status}: disable {name} by hand");
     }
     Ok(())
 }
@@ -130,7 +130,7 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     if apt_get(&install)? {
         return Ok(());
     }
-    println!("  fetches a newer list of packages");
+    println!("  updating the package index");
     if !apt_get(&["update", "--quiet"])? || !apt_get(&install)? {
         bail!("apt-get failed to install {}: see its output above; it needs root", packages.join(" "));
     }

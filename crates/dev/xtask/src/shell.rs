@@ -31,7 +31,7 @@ pub(crate) struct Shell {
 pub(crate) struct CommandResult {
     pub(crate) succeeded: bool,
     /// Its stdout and stderr, in the order written. Empty if it was shown already.
-    pub(crate) unseen: String,
+    pub(crate) unprinted_output: String,
     /// All of its output, shown or not.
     pub(crate) output: String,
 }
@@ -123,8 +123,8 @@ impl Shell {
         drop(command); // Closes our write ends, so that the reader sees EOF.
         let output = self.collect(reader).with_context(|| format!("read the output of {what}"))?;
         let status = child.wait().with_context(|| format!("wait for {what}"))?;
-        let unseen = if self.verbose { String::new() } else { output.clone() };
-        Ok(CommandResult { succeeded: status.success(), unseen, output })
+        let unprinted_output = if self.verbose { String::new() } else { output.clone() };
+        Ok(CommandResult { succeeded: status.success(), unprinted_output, output })
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -215,7 +215,7 @@ mod tests {
         let shell = Shell::new(false).unwrap();
         let ran = shell.run(sh("echo one; echo two >&2; echo three; exit 4")).unwrap();
         assert!(!ran.succeeded);
-        assert_eq!(ran.unseen, "one\ntwo\nthree\n");
+        assert_eq!(ran.unprinted_output, "one\ntwo\nthree\n");
         assert!(shell.run(sh("exit 0")).unwrap().succeeded);
     }
 
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_program_is_named_in_error() {
+    fn spawn_error_includes_the_program_name() {
         let shell = Shell::new(false).unwrap();
         let error = shell.run(Command::new("no-such-program")).err().expect("spawn should fail");
         assert!(error.to_string().contains("no-such-program"), "{error}");

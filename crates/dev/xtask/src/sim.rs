@@ -39,12 +39,12 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
     };
     let mut notes = Vec::new();
-    for (seeds, world) in RUNS {
+    for (seeds, flags) in RUNS {
         let mut command = Command::new(&binary);
-        command.args(world).args(["--seeds", seeds, "--coverage"]).current_dir(shell.root());
+        command.args(flags).args(["--seeds", seeds, "--coverage"]).current_dir(shell.root());
         let ran = shell.run(command)?;
         if !ran.succeeded {
-            return Ok(StepResult::Failed { report: ran.unseen });
+            return Ok(StepResult::Failed { report: ran.unprinted_output });
         }
         notes.extend(summary(&ran.output));
     }

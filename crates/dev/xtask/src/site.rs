@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_outside_the_table_of_contents_is_named() {
+    fn page_missing_from_the_summary_is_reported() {
         let summary = "[Home](../README.md)\n- [A](a.md)\n";
         let tree = Tree::of(&[(SUMMARY, summary), ("README.md", ""), ("docs/a.md", ""), ("docs/b.md", "")]);
         let problems: Vec<String> = unlisted_pages(&tree).iter().map(Problem::to_string).collect();

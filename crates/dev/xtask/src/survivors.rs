@@ -69,7 +69,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let run = Run::new(shell)?;
     let mut args = run.in_diff(shell, &since)?;
     let listed = shell.run(run.command(shell, &[args.clone(), vec!["--list".to_owned()]].concat(), true))?;
-    ensure!(listed.succeeded, "list mutants: {}", listed.unseen);
+    ensure!(listed.succeeded, "list mutants: {}", listed.unprinted_output);
     let mutants = listed.output.lines().filter(|line| line.starts_with(SOURCES)).count();
     if mutants == 0 {
         return note(format!("no mutants in the changes since {since}"));
@@ -77,7 +77,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     args.extend(shard_args(mutants, &since));
     let ran = shell.run(run.command(shell, &args, true))?;
     if !ran.succeeded {
-        return Ok(StepResult::Failed { report: ran.unseen });
+        return Ok(StepResult::Failed { report: ran.unprinted_output });
     }
     note(format!("tested up to {SAMPLE_SIZE} of {mutants} mutants since {since}: none survived"))
 }

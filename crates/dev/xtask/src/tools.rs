@@ -1,4 +1,4 @@
-//! Pinned versions of tools that are written in Rust. Each is installed once, below the target directory.
+//! Pinned versions of tools that are written in Rust. Each is installed once, under the target directory.
 
 use std::path::PathBuf;
 
@@ -41,7 +41,7 @@ impl Tool {
         command.arg("--root").arg(&folder);
         let what = describe(&command);
         let ran = shell.compile(command)?;
-        ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
+        ensure!(ran.succeeded, "{what}\n{}", ran.unprinted_output);
         Ok(program)
     }
 }

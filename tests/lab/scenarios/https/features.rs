@@ -9,11 +9,11 @@ use super::{SITE, install_recent_caddy};
 use crate::{
     https::{ACME, DOMAIN, Internet, ROOT_CERTIFICATE, release},
     net,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
-/// `/text/TYPE` streams one line and stays open. Other paths answer with the visitor's address.
+/// `/text/TYPE` streams one line and stays open. Other paths answer with the client's address.
 const SERVE: &str = r#"#!/usr/bin/python3
 import http.server, os
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -43,11 +43,11 @@ async fn site_features_work_with_debians_caddy() -> Result<()> {
         caddy_restarts(user).await?;
         fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
         for command in ["setup --compress", "hosts configure scale.toml", "remove web --reason test"] {
-            contains(&user.over_ssh(&format!("{command} --dry-run"), 0).await?, &["invalid frame"])?;
+            assert_contains(&user.over_ssh(&format!("{command} --dry-run"), 0).await?, &["invalid frame"])?;
         }
         let second =
             user.setup("h1 --service blog --port 9000 --domain blog.example.com --dry-run", 0).await?;
-        contains(&second, &["invalid frame", "unlike web", "--acme-directory https://"])
+        assert_contains(&second, &["invalid frame", "unlike web", "--acme-directory https://"])
     })
     .await
 }
@@ -65,7 +65,7 @@ async fn site_features_work_with_a_current_caddy() -> Result<()> {
         let needs_our_file = "http://other.example.com {\nimport /etc/caddy/deployinator/web.directives\n}";
         user.setup("--directives good.caddy", 0).await?;
         user.shell(0, &format!("cd /etc/caddy; cp Caddyfile saved; echo '{needs_our_file}' >> Caddyfile"))?;
-        contains(
+        assert_contains(
             &user.over_ssh("hosts uninstall --all --yes", 1).await?,
             &["Caddy rejects", "old Caddy configuration"],
         )?;
@@ -98,10 +98,10 @@ async fn check_features(user: &Workstation) -> Result<()> {
     fs::write(user.home.join("one/bin/serve"), SERVE)?;
     user.cli("push ./one --wait", 0).await?;
 
-    contains(&curl(user, &format!("https://www.{DOMAIN}/a?b"))?, &[" 308", &format!("location: {SITE}a?b")])?;
-    contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
+    assert_contains(&curl(user, &format!("https://www.{DOMAIN}/a?b"))?, &[" 308", &format!("location: {SITE}a?b")])?;
+    assert_contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
     let forged = || curl(user, &format!("{FORGED} {SITE}"));
-    contains(&forged()?, &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"])?;
+    assert_contains(&forged()?, &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"])?;
     for kind in ["event-stream", "html"] {
         let first_line =
             async || curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"));
@@ -111,20 +111,20 @@ async fn check_features(user: &Workstation) -> Result<()> {
     bad_directives_change_nothing(user, &site).await?;
 
     user.setup(&format!("--trusted-proxy {}", net::LAB_ADDRESS), 0).await?;
-    contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
+    assert_contains(&forged()?, &["<192.0.2.2 192.0.2.2>", "x-own: kept"])?;
 
     user.setup("--disable redirect,compress,access-log,trusted-proxy,directives", 0).await?;
     let plain = curl(user, &format!("{FORGED} https://www.{DOMAIN}/"))?;
-    contains(&plain, &[&format!("<{} ", net::LAB_ADDRESS)])?;
+    assert_contains(&plain, &[&format!("<{} ", net::LAB_ADDRESS)])?;
     ensure!(!plain.contains("x-own") && !plain.contains("content-encoding"), "{plain}");
     user.shell(0, &format!("test ! -e {LOGS}"))?;
-    contains(&user.over_ssh("hosts requests", 5).await?, &["--service web --access-log"])
+    assert_contains(&user.over_ssh("hosts requests", 5).await?, &["--service web --access-log"])
 }
 
 async fn log_has_no_credentials(user: &Workstation) -> Result<()> {
     curl(user, &format!("-H X-Key:SECRET {SITE}fail-first {SITE}fail?token=SECRET {SITE}fine"))?;
     let output = user.over_ssh("hosts requests -n 1", 0).await?;
-    contains(&output, &[&format!("h1 500 GET {DOMAIN}/fail ")])?;
+    assert_contains(&output, &[&format!("h1 500 GET {DOMAIN}/fail ")])?;
     ensure!(!output.contains("/fine") && !output.contains("/fail-first"), "{output}");
     ensure!(!user.shell(0, &format!("cat {LOGS}/*"))?.contains("SECRET"));
     ensure!(user.shell(0, &format!("runuser -u web -- cat {LOGS}/access.log")).is_err());
@@ -134,7 +134,7 @@ async fn log_has_no_credentials(user: &Workstation) -> Result<()> {
 async fn bad_directives_change_nothing(user: &Workstation, site: &str) -> Result<()> {
     let reloads = user.shell(0, RELOADS)?;
     fs::write(user.home.join("bad.caddy"), "heder X-Own lost\n")?;
-    contains(
+    assert_contains(
         &user.setup("--directives bad.caddy", 1).await?,
         &["web.directives:1", "heder", "--directives FILE"],
     )?;
@@ -143,9 +143,9 @@ async fn bad_directives_change_nothing(user: &Workstation, site: &str) -> Result
 
     // The host lacks this address, which only the reload itself finds.
     fs::write(user.home.join("bad.caddy"), "bind 192.0.2.1\n")?;
-    contains(&user.setup("--directives bad.caddy", 1).await?, &["Caddy rejects", "192.0.2.1"])?;
+    assert_contains(&user.setup("--directives bad.caddy", 1).await?, &["Caddy rejects", "192.0.2.1"])?;
     ensure!(user.shell(0, "systemctl is-active caddy")? == "active\n");
-    contains(&curl(user, SITE)?, &["x-own: kept"])
+    assert_contains(&curl(user, SITE)?, &["x-own: kept"])
 }
 
 async fn caddy_restarts(user: &Workstation) -> Result<()> {

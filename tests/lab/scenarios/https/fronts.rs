@@ -13,7 +13,7 @@ use super::{SITE, install_recent_caddy};
 use crate::{
     https::{ACME, DOMAIN, Internet, point_to, point_to_addresses, release},
     net::LAB_ADDRESS,
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -32,37 +32,37 @@ async fn site_outlives_one_of_two_front_hosts() -> Result<()> {
 
         // Without the balancer, the domain's ports are closed.
         let command = format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN},www.{DOMAIN} --redirect www.{DOMAIN} {ACME} --front h1,h2");
-        contains(&user.setup(&command, 1).await?, &["has no certificate on h1"])?;
+        assert_contains(&user.setup(&command, 1).await?, &["has no certificate on h1"])?;
         let attempts = count_in_log(user, 0, "lock acquired")?;
-        contains(&user.setup(&command, 1).await?, &["no new attempt", "cannot connect to port 80"])?;
+        assert_contains(&user.setup(&command, 1).await?, &["no new attempt", "cannot connect to port 80"])?;
         ensure!(count_in_log(user, 0, "lock acquired")? == attempts, "setup forced an attempt");
 
         let _balancer = start_balancer(user).await?;
-        contains(&user.setup(&command, 0).await?, &["through Caddy on h1", "through Caddy on h2"])?;
+        assert_contains(&user.setup(&command, 0).await?, &["through Caddy on h1", "through Caddy on h2"])?;
         for name in ["one", "two"] {
             release(user, name, None)?;
         }
         user.cli("push ./one --wait", 0).await?;
         ensure!(internet.get(&format!("http://www.{DOMAIN}/"))? == "one 200");
-        contains(&user.setup("--no-front h1 --dry-run", 0).await?, &["sends them only to h2"])?;
+        assert_contains(&user.setup("--no-front h1 --dry-run", 0).await?, &["sends them only to h2"])?;
 
-        user.hosts[0].switch_off();
+        user.hosts[0].power_off();
         let is_noticed = async || user.cli("hosts list", 0).await.ok().filter(|text| text.contains("unreachable"));
         poll_until("h1 is unreachable", is_noticed).await?;
         let old_serial = serial(user)?;
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         user.cli("push ./two", 0).await?;
         let advice = poll_until("status has advice", async || exclusion(&user.cli("status", 0).await.ok()?)).await?;
         user.cli(&format!("{advice} --yes"), 0).await?;
         user.cli("watch", 0).await?;
         ensure!(internet.get(SITE)? == "two 200");
         poll_until("h2 renews", async || serial(user).ok().filter(|serial| *serial != old_serial)).await?;
-        visitors.check("a deploy and a renewal with a dead front host", 0)?;
-        drop(visitors);
+        load.check("a deploy and a renewal with a dead front host", 0)?;
+        drop(load);
 
         // The balancer does not know h3, so h2 must forward its challenges.
         user.cli("hosts remove h1 --reason dead --yes", 0).await?;
-        contains(&user.setup("--front h3 --install", 0).await?, &["through Caddy on h3"])?;
+        assert_contains(&user.setup("--front h3 --install", 0).await?, &["through Caddy on h3"])?;
         point_to(user, &[2])?;
         user.setup("--no-front h2", 0).await?;
         user.shell(1, "test ! -e /etc/caddy/deployinator")?;

@@ -8,7 +8,7 @@ use tests::poll_until;
 use super::manifest;
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -58,13 +58,13 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         let one_process = async || user.shell(1, SERVICE_PID).ok().filter(|pids| pids.lines().count() == 1);
         let pid = poll_until("the old release has stopped", one_process).await?;
 
-        let visitors = internet.visitors();
+        let load = internet.start_load();
         old_units_get_the_shutdown_step(user).await?;
         user.shell(1, "for verb in restart stop start; do systemctl $verb deployinatord; done")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
         ensure!(user.shell(1, SERVICE_PID)? == pid, "the service was restarted");
         reboot(user).await?;
-        visitors.check("a reboot with an upgraded unit", 0)?;
+        load.check("a reboot with an upgraded unit", 0)?;
 
         user.shell(
             1,
@@ -75,7 +75,7 @@ async fn plain_reboot_fails_no_request() -> Result<()> {
         reboot(user).await?;
         user.shell(0, "systemctl start deployinatord")?;
         poll_until("the fleet is healthy", async || user.cli("status --check", 0).await.ok()).await?;
-        visitors.check("a reboot without a majority", 0)
+        load.check("a reboot without a majority", 0)
     })
     .await
 }
@@ -85,7 +85,7 @@ async fn old_units_get_the_shutdown_step(user: &Workstation) -> Result<()> {
     for (prepare, command) in [("true", "setup h2"), ("rm /usr/local/bin/deployinator", "hosts upgrade")] {
         user.shell(1, &format!("{USE_OLD_UNIT}; {prepare}"))?;
         user.over_ssh(command, 0).await?;
-        contains(
+        assert_contains(
             &user.shell(1, "systemctl show -p ExecStopPost deployinatord")?,
             &["deployinatord shutdown"],
         )?;
@@ -96,13 +96,13 @@ async fn old_units_get_the_shutdown_step(user: &Workstation) -> Result<()> {
 /// Reboots h2 while it gets requests, and waits until it serves again with its secret and its file.
 async fn reboot(user: &mut Workstation) -> Result<()> {
     let address = user.hosts[1].address;
-    // Caddy's checks use another port, so this is a visitor's connection.
-    let has_visitor = format!("ss -Htn state established dst {address}:8180 | grep .");
-    poll_until("h2 gets requests", async || user.shell(0, &has_visitor).ok()).await?;
+    // Caddy's checks use another port, so this is a client's connection.
+    let has_client = format!("ss -Htn state established dst {address}:8180 | grep .");
+    poll_until("h2 gets requests", async || user.shell(0, &has_client).ok()).await?;
     user.hosts[1].reboot()?;
     let clients = user.shell(1, "cat /usr/local/clients; rm /usr/local/clients")?;
     ensure!(clients == "0\n", "the database stopped before the service");
-    poll_until("h2 gets requests again", async || user.shell(0, &has_visitor).ok()).await?;
+    poll_until("h2 gets requests again", async || user.shell(0, &has_client).ok()).await?;
     let found = user.shell(1, &format!("cd /proc/$({SERVICE_PID}); cat environ cwd/uploads/picture"))?;
-    contains(&found, &["TOKEN=survives-a-reboot", "photo"])
+    assert_contains(&found, &["TOKEN=survives-a-reboot", "photo"])
 }

@@ -8,7 +8,7 @@ use tests::{code_block, code_blocks, poll_until};
 use super::install_docker;
 use crate::{
     https::{ACME, DOMAIN, Internet, release},
-    system::contains,
+    system::assert_contains,
     workstation::{Workstation, run_scenario},
 };
 
@@ -34,24 +34,24 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         .await?;
         user.cli("push ./first --wait", 0).await?;
         let shop = user.shell(1, "pgrep -u web")?;
-        let visitors = internet.visitors();
+        let load = internet.start_load();
 
-        user.follow(code_block(PAGE, "Add a second application")?, 0).await?;
+        user.run_script(code_block(PAGE, "Add a second application")?, 0).await?;
         poll_until("the blog answers", async || internet.get(BLOG).ok().filter(|it| it == "blog 200"))
             .await?;
-        user.follow(code_blocks(PAGE, "Add Redis on one host")[1], 0).await?;
+        user.run_script(code_blocks(PAGE, "Add Redis on one host")[1], 0).await?;
         user.shell(0, "redis-cli set key cached-marker; redis-cli save")?;
-        visitors.check("adding the blog and Redis", 1)?;
+        load.check("adding the blog and Redis", 1)?;
 
         let remove =
-            async |heading| user.follow(&format!("{} --yes", code_block(PAGE, heading)?.trim()), 0).await;
+            async |heading| user.run_script(&format!("{} --yes", code_block(PAGE, heading)?.trim()), 0).await;
         ensure!(!files_with(user, 1, "blog-marker")?.is_empty());
         remove("Remove a service from one host").await?;
         ensure!(internet.get(BLOG)? == "blog 200");
         ensure!(files_with(user, 1, "blog-marker")?.is_empty(), "h2 still has the blog's secret or code");
 
         let output = remove("Remove an application").await?;
-        contains(
+        assert_contains(
             &output,
             &["last copy of the secrets of blog: TOKEN", "h1 keeps /var/lib/deployinator/data/redis"],
         )?;
@@ -64,7 +64,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
             1,
             &format!("mkdir -p {mounted} /srv/shared/uploads; mount --bind /srv/shared {mounted}"),
         )?;
-        contains(&remove("Delete its data").await?, &[&format!("h2 keeps {mounted} (linked or mounted)")])?;
+        assert_contains(&remove("Delete its data").await?, &[&format!("h2 keeps {mounted} (linked or mounted)")])?;
         user.shell(1, &format!("test -d /srv/shared/uploads && umount {mounted}"))?;
         remove("Delete its data").await?;
         ensure!(files_with(user, 0, "cached-marker")?.is_empty(), "the data is left");
@@ -78,7 +78,7 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
         let status = user.cli("status --check", 0).await?;
         ensure!(!status.contains("blog") && !status.contains("redis"), "{status}");
         ensure!(user.shell(1, "pgrep -u web")? == shop, "the first application was restarted");
-        visitors.check("removing them", 2)
+        load.check("removing them", 2)
     })
     .await
 }
@@ -90,7 +90,7 @@ async fn write_projects(user: &Workstation) -> Result<()> {
     fs::write(user.home.join("blog.env"), "TOKEN=blog-marker\n")?;
     fs::write(user.home.join("redis.toml"), code_block(PAGE, "Add Redis on one host")?)?;
     install_docker(user)?;
-    user.follow(BUILD_REDIS, 0).await.map(drop)
+    user.run_script(BUILD_REDIS, 0).await.map(drop)
 }
 
 fn files_with(user: &Workstation, host: usize, pattern: &str) -> Result<String> {

@@ -77,7 +77,7 @@ impl Group {
         let states = lab.cloud.lifecycle_states(&self.name).await?;
         for host in &mut lab.hosts {
             if states.get(&instance(host.number)) == Some(&LifecycleState::Terminated) {
-                host.switch_off();
+                host.power_off();
             }
         }
         let count = |state| states.values().filter(|it| **it == state).count();
@@ -103,6 +103,6 @@ impl Group {
         let id = instance(lab.hosts[host].number);
         lab.cloud.set_tags(&id, &self.tags).await?;
         lab.cloud.scale_out(&id).await?;
-        lab.hosts[host].switch_on()
+        lab.hosts[host].power_on()
     }
 }

@@ -4,13 +4,13 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::{FAILING_UNIT, Failure};
-use crate::system::{Definition, Fleet, contains, run_scenario};
+use crate::system::{Definition, Fleet, assert_contains, run_scenario};
 
 /// Pushes a system that must be refused for `reason` before any host drains.
-async fn is_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<()> {
+async fn assert_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<()> {
     let path = fleet.user.publish("refused", system)?;
     let pids = fleet.service_pids()?;
-    contains(&fleet.push(&path, 3).await?, &[reason])?;
+    assert_contains(&fleet.push(&path, 3).await?, &[reason])?;
     fleet.abort().await?;
     ensure!(fleet.service_pids()? == pids, "a service was restarted");
     Ok(())
@@ -26,11 +26,11 @@ async fn unsuitable_boot_loader_is_refused_before_any_drain() -> Result<()> {
         for (system, option) in [
             (grub("default='\"${saved_entry}\"'"), "boot.loader.grub.default"),
             (grub("superusers=root"), "boot.loader.grub.users"),
-            (fleet.system().declaring("trial_boot_obstacles", ["remove mirroredBoots"]), "mirroredBoots"),
+            (fleet.system().manifest_field("trial_boot_obstacles", ["remove mirroredBoots"]), "mirroredBoots"),
             (no_generations(), "configurationLimit"),
         ] {
             fleet.push(&fleet.user.publish("options", &system)?, 0).await?;
-            is_refused(fleet, &system.kernel("2"), option).await?;
+            assert_refused(fleet, &system.kernel("2"), option).await?;
         }
         ensure!(fleet.boots() == [1]);
 
@@ -39,30 +39,30 @@ async fn unsuitable_boot_loader_is_refused_before_any_drain() -> Result<()> {
         let path = fleet.user.publish("kernel", &unguarded.kernel("2"))?;
         fleet.push(&path, 0).await?;
         ensure!(fleet.boots() == [2]);
-        fleet.is_on(&path).await
+        fleet.assert_running(&path).await
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
+async fn trial_boot_runs_pre_switch_and_unit_checks() -> Result<()> {
     run_scenario(3, async |fleet| {
-        // The old system's checks refuse every switch, and must not block the way back.
-        fleet.base = fleet.system().checking("exit 1");
+        // The old system's checks refuse every switch, and must not block the revert.
+        fleet.base = fleet.system().pre_switch_checks("exit 1");
         let image = fleet.start().await?;
-        let system = || fleet.system().checking("true");
-        let refusing = system().checking("echo \"no $2 into a new database version\"; exit 1");
-        is_refused(fleet, &refusing.kernel("2"), "no boot into a new database version").await?;
+        let system = || fleet.system().pre_switch_checks("true");
+        let refusing = system().pre_switch_checks("echo \"no $2 into a new database version\"; exit 1");
+        assert_refused(fleet, &refusing.kernel("2"), "no boot into a new database version").await?;
         let keyless = system().file("append-initrd-secrets", "#!/bin/sh\necho no disk key; exit 1\n");
-        is_refused(fleet, &keyless, "no disk key").await?;
+        assert_refused(fleet, &keyless, "no disk key").await?;
 
         let broken = system().unit("backup", FAILING_UNIT);
         Failure::new("after-switch", broken.clone(), "backup.service failed")
-            .reverts_to(&image, fleet)
+            .assert_reverts_to(&image, fleet)
             .await?;
         let after_boot =
             Failure::new("after-boot", broken.clone().kernel("2"), "backup.service failed after the boot");
-        Failure { boots: 2, ..after_boot }.reverts_to(&image, fleet).await?;
+        Failure { boots: 2, ..after_boot }.assert_reverts_to(&image, fleet).await?;
 
         // A unit that waits for its restart after a clean exit has not failed.
         let broken = broken.unit("poller", "[Service]\nExecStart=true\nRestart=always\nRestartSec=1h\n");
@@ -70,12 +70,12 @@ async fn trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
             .user
             .publish("ignored", &broken.kernel("2").set("system.ignore_units", ["back*.service"]))?;
         fleet.push(&path, 0).await?;
-        fleet.is_on(&path).await?;
+        fleet.assert_running(&path).await?;
 
         // The hosts have kept the new system, and the image's checks still refuse every switch and boot.
         fleet.user.publish_path(&image)?;
-        ensure!(!fleet.push(&image, 0).await?.contains("is ignored"), "its manifest was taken for a typo");
-        fleet.is_on(&image).await
+        ensure!(!fleet.push(&image, 0).await?.contains("is ignored"), "the manifest should not cause a warning");
+        fleet.assert_running(&image).await
     })
     .await
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 
-use crate::system::{Definition, Fleet, SETTINGS, contains, run_scenario};
+use crate::system::{Definition, Fleet, SETTINGS, assert_contains, run_scenario};
 
 /// Writes a release that installs its own agent and configuration, and then runs `last`. Its name is appended to the
 /// agent's file.
@@ -24,13 +24,13 @@ fn write_release(fleet: &Fleet, name: &str, system: Definition, last: &str) -> R
 }
 
 /// Checks that the running agents are those of this release, and have started the service with its configuration.
-async fn has_applied(fleet: &Fleet, name: &str) -> Result<()> {
+async fn assert_applied(fleet: &Fleet, name: &str) -> Result<()> {
     for host in &fleet.hosts {
         let agent = host.shell("tail -n 1 /proc/$(systemctl show --value -p MainPID deployinatord)/exe")?;
         ensure!(agent == name, "{} runs the agent of {agent}", host.name);
         host.shell(&format!("grep -qzx APPLIED={name} /proc/{}/environ", host.service_pid()?))?;
     }
-    fleet.serves().await
+    fleet.wait_until_serving().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,11 +40,11 @@ async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
         fleet.start_debian().await?;
         let traffic = fleet.traffic();
         let failing = write_release(fleet, "failing", fleet.system(), "echo no such package; false")?;
-        contains(&fleet.user.cli(&format!("system push {failing} --dry-run"), 0).await?, &[NOTICE])?;
-        contains(&fleet.push(&failing, 3).await?, &["no such package", "not undone"])?;
+        assert_contains(&fleet.user.cli(&format!("system push {failing} --dry-run"), 0).await?, &[NOTICE])?;
+        assert_contains(&fleet.push(&failing, 3).await?, &["no such package", "not undone"])?;
 
         fleet.push(&write_release(fleet, "first", fleet.system(), "")?, 0).await?;
-        has_applied(fleet, "first").await?;
+        assert_applied(fleet, "first").await?;
 
         let destroys =
             "install /bin/false /usr/local/bin/deployinatord; rm /usr/local/bin/deployinatord-keeper";
@@ -52,22 +52,22 @@ async fn apply_replaces_the_agent_and_reverts_on_failure() -> Result<()> {
         ensure!(!fleet.user.cli(&format!("system push {broken} --dry-run"), 0).await?.contains(NOTICE));
         let misspelt = write_release(fleet, "misspelt", fleet.system().set("service.web.prot", 80), "")?;
         for (release, logged) in [(broken, "status=1/FAILURE"), (misspelt, "service.web.prot")] {
-            contains(&fleet.push(&release, 1).await?, &["the agent did not start", logged])?;
-            has_applied(fleet, "first").await?;
+            assert_contains(&fleet.push(&release, 1).await?, &["the agent did not start", logged])?;
+            assert_applied(fleet, "first").await?;
         }
         ensure!(fleet.boots() == [1, 1, 1]);
 
         let needs_reboot = "[ $(cat /etc/hostname) != h2 ] || touch /run/reboot-required";
         fleet.push(&write_release(fleet, "second", fleet.system(), needs_reboot)?, 0).await?;
-        has_applied(fleet, "second").await?;
+        assert_applied(fleet, "second").await?;
         fleet.user.cli("system rollback --wait", 0).await?;
-        has_applied(fleet, "first").await?;
+        assert_applied(fleet, "first").await?;
 
         fleet.hosts[2].shell("touch /run/reboot-required")?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boots() == [1, 2, 2]);
-        has_applied(fleet, "first").await?;
-        traffic.none_failed().await
+        assert_applied(fleet, "first").await?;
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -95,12 +95,12 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
         let pid = host.service_pid()?;
         let first = write_release(fleet, "first", fleet.system(), "")?;
         tokio::try_join!(fleet.push(&first, 0), async {
-            fleet.shows("system status", "holds dpkg's lock").await?;
+            fleet.wait_for_output("system status", "holds dpkg's lock").await?;
             ensure!(host.service_pid()? == pid, "the host has drained");
             host.shell("rm /run/upgrading")
         })?;
         ensure!(fleet.boots() == [1, 1, 1]);
-        fleet.shows("system status", "the newer kernel 98.").await?;
+        fleet.wait_for_output("system status", "the newer kernel 98.").await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boots() == [2, 1, 1]);
 
@@ -119,8 +119,8 @@ async fn hosts_wait_for_dpkg_and_detect_new_kernels() -> Result<()> {
         ensure!(fleet.boots() == [3, 1, 1]);
         fleet.push(&on_h1("third", &kernel(100), "true")?, 0).await?;
         ensure!(fleet.boots() == [3, 1, 1], "it rebooted for the upgrade's kernel");
-        has_applied(fleet, "third").await?;
-        traffic.none_failed().await
+        assert_applied(fleet, "third").await?;
+        traffic.assert_no_failures().await
     })
     .await
 }

@@ -9,7 +9,7 @@ use tests::code_block;
 use super::{default_configuration, failures::FIREWALL, without_network};
 use crate::{
     net,
-    system::{Definition, Fleet, SHARED, contains, run_scenario},
+    system::{Definition, Fleet, SHARED, assert_contains, run_scenario},
 };
 
 const REMOTE_SERVER: &str = include_str!("../../../../docs/examples/remote-nixos-server.md");
@@ -24,10 +24,10 @@ async fn configure(fleet: &mut Fleet, module: &str) -> Result<()> {
     let evaluate = "nix-instantiate --eval --strict --json page.nix --attr services.deployinator.settings";
     let mut settings: Value = serde_json::from_str(&fleet.user.output(evaluate).await?)?;
     settings["system"]["deadlines"] = fleet.base.settings["system"]["deadlines"].take();
-    for (name, table) in settings.as_object().context("settings")? {
+    for (name, table) in settings.as_object().context("missing settings")? {
         fleet.base.settings[name] = table.clone();
     }
-    fleet.base = fleet.system().named(settings["system"]["name"].as_str().context("system.name")?);
+    fleet.base = fleet.system().named(settings["system"]["name"].as_str().context("missing system.name")?);
     Ok(())
 }
 
@@ -49,24 +49,24 @@ async fn single_server_reverts_a_system_without_network() -> Result<()> {
         let pids = fleet.service_pids()?;
         let traffic = fleet.traffic();
         let good = edit_flake(fleet, "good", &fleet.system())?;
-        contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
+        assert_contains(&fleet.user.shell(&release.replace(" --witness", ""), 3).await?, &["--witness"])?;
         fleet.abort().await?;
         fleet.user.shell(release, 0).await?;
-        fleet.is_on(&good).await?;
+        fleet.assert_running(&good).await?;
         ensure!(fleet.service_pids()? == pids, "the service was restarted");
-        traffic.none_failed().await?;
+        traffic.assert_no_failures().await?;
 
         let bad = edit_flake(fleet, "no-network", &without_network(fleet))?;
-        contains(&fleet.user.shell(release, 1).await?, &["not confirmed"])?;
+        assert_contains(&fleet.user.shell(release, 1).await?, &["not confirmed"])?;
         fleet.canary(&bad)?;
-        fleet.is_on(&good).await?;
+        fleet.assert_running(&good).await?;
 
         let kernel = edit_flake(fleet, "kernel", &fleet.system().kernel("2"))?;
         fleet.user.shell(release, 0).await?;
-        fleet.is_on(&kernel).await?;
+        fleet.assert_running(&kernel).await?;
         fleet.user.shell(code_block(REMOTE_SERVER, "Roll back")?, 0).await?;
         ensure!(fleet.boots() == [3]);
-        fleet.is_on(&good).await
+        fleet.assert_running(&good).await
     })
     .await
 }
@@ -85,22 +85,22 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
         let release = async |label, system: Definition, code| {
             let path = publish_from_ci(fleet, label, &system).await?;
             // `watch` shows the previous rollout until this one has replaced it.
-            fleet.shows("system watch | head -n 1", &format!("nixos-system-{label}, by channel")).await?;
+            fleet.wait_for_output("system watch | head -n 1", &format!("nixos-system-{label}, by channel")).await?;
             anyhow::Ok((path, fleet.user.shell(code_block(CHANNEL, "See the result")?, code).await?))
         };
 
         let current = follow_both_schedules(fleet).await?;
         let pids = fleet.service_pids()?;
-        contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
+        assert_contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
         publish_from_ci(fleet, "other", &fleet.system().named("stable")).await?;
-        fleet.shows("system status", "it is the system stable").await?;
-        fleet.is_on(&current).await?;
+        fleet.wait_for_output("system status", "it is the system stable").await?;
+        fleet.assert_running(&current).await?;
         ensure!(fleet.service_pids()? == pids, "a service was restarted");
 
         let (tuesday, _) = release("tuesday", fleet.system(), 0).await?;
-        fleet.is_on(&tuesday).await?;
+        fleet.assert_running(&tuesday).await?;
         ensure!(identities()? == before, "a host's identity has changed");
-        traffic.none_failed().await
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -111,20 +111,20 @@ async fn follow_both_schedules(fleet: &Fleet) -> Result<String> {
     let two_weekly = code_block(CHANNEL, "Update every second week")?;
     let held = async |label, gate| {
         let path = publish_from_ci(fleet, label, &fleet.system()).await?;
-        fleet.shows("system history --output json", &format!("nixos-system-{label}")).await?;
-        fleet.shows("system status --output json", "\"gate_closed\"").await?;
-        fleet.shows("system status", &format!("gate {gate} is closed until")).await?;
+        fleet.wait_for_output("system history --output json", &format!("nixos-system-{label}")).await?;
+        fleet.wait_for_output("system status --output json", "\"gate_closed\"").await?;
+        fleet.wait_for_output("system status", &format!("gate {gate} is closed until")).await?;
         anyhow::Ok(path)
     };
     let completes = async |path: &str| {
         fleet.user.shell(code_block(CHANNEL, "See the result")?, 0).await?;
-        fleet.is_on(path).await
+        fleet.assert_running(path).await
     };
 
     set_schedule(fleet, nightly, 6, 0).await?;
     let noon = held("noon", "nightly").await?;
     let evening = held("evening", "nightly").await?;
-    fleet.shows("system history", "superseded").await?;
+    fleet.wait_for_output("system history", "superseded").await?;
     set_schedule(fleet, nightly, -2, 0).await?;
     completes(&evening).await?;
     ensure!(!fleet.hosts.iter().any(|host| host.has_tried(&noon)), "a host did not wait for the window");
@@ -174,7 +174,7 @@ fn droplets_with_fake_doctl() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn releases_of_the_nixos_test_are_kept_and_undone() -> Result<()> {
+async fn nixos_test_script_keeps_good_and_reverts_bad_system() -> Result<()> {
     run_scenario(3, async |fleet| {
         let own = fleet.system().named("own");
         fleet.launch(&fleet.user.build("own-image", &own)?).await?;
@@ -183,8 +183,8 @@ async fn releases_of_the_nixos_test_are_kept_and_undone() -> Result<()> {
         let unreachable = fleet.user.build("unreachable", &own.unit("firewall", FIREWALL))?;
         fleet.user.write("test-releases.sh", NIXOS_TEST_STEPS)?;
         fleet.user.shell(&format!("./test-releases.sh own {good} {unreachable} nix.secret"), 0).await?;
-        fleet.hosts[0].runs_and_boots(&good)?;
-        fleet.serves().await
+        fleet.hosts[0].assert_current_and_default(&good)?;
+        fleet.wait_until_serving().await
     })
     .await
 }

@@ -26,7 +26,7 @@ async fn unreachable_host_reverts() -> Result<()> {
             Failure::new("no-sshd", fleet.system().without("sshd.service"), "Connection refused"),
             Failure { boots: 1, ..Failure::new("leftover-route", leftover, "not confirmed") },
         ] {
-            failure.reverts_to(&image, fleet).await?;
+            failure.assert_reverts_to(&image, fleet).await?;
         }
         second_host_fails(fleet, &image).await
     })
@@ -40,12 +40,12 @@ async fn second_host_fails(fleet: &Fleet, image: &str) -> Result<()> {
     let system = fleet.system().on_activation(&format!("[ ! -e {flag} ]"));
     let path = fleet.user.publish("second-fails", &system)?;
     tokio::try_join!(fleet.push(&path, 1), async {
-        fleet.host_at(&path, Stage::Soaking).await?;
+        fleet.wait_for_stage(&path, Stage::Soaking).await?;
         Ok(fs::write(&flag, "")?)
     })?;
     ensure!(fleet.hosts.iter().filter(|host| host.has_tried(&path)).count() == 2);
-    fleet.is_on(image).await?;
-    traffic.none_failed().await
+    fleet.assert_running(image).await?;
+    traffic.assert_no_failures().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +74,7 @@ async fn failed_activation_agent_service_or_boot_reverts() -> Result<()> {
                 ..Failure::new("failed-after-boot", breaks_web.kernel("2"), "service web failed")
             },
         ] {
-            failure.reverts_to(&image, fleet).await?;
+            failure.assert_reverts_to(&image, fleet).await?;
         }
         Ok(())
     })

@@ -1,9 +1,9 @@
-//! Systems that are kept, and reboots.
+//! Successful system releases and reboots.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::system::{Fleet, change_overhead, contains, run_scenario};
+use crate::system::{Fleet, change_overhead, assert_contains, run_scenario};
 
 async fn print_overhead(fleet: &Fleet, what: &str, service: f64) -> Result<()> {
     let system = change_overhead(fleet, "@system").await?;
@@ -29,17 +29,17 @@ async fn switch_boot_rollback_and_new_host_succeed() -> Result<()> {
         fleet.release_service("web-2").await?;
         let service = change_overhead(fleet, "web").await?;
 
-        let first = fleet.user.publish("first", &fleet.system().listing(4))?;
+        let first = fleet.user.publish("first", &fleet.system().static_inventory(4))?;
         fleet.user.cli(&format!("system push {first} --dry-run"), 0).await?;
-        fleet.is_on(&image).await?;
+        fleet.assert_running(&image).await?;
         fleet.push(&first, 0).await?;
-        fleet.is_on(&first).await?;
+        fleet.assert_running(&first).await?;
         ensure!(fleet.boots() == [1, 1, 1]);
         print_overhead(fleet, "switch", service).await?;
 
         let kernel = fleet.user.publish("second", &fleet.system().kernel("2"))?;
         fleet.push(&kernel, 0).await?;
-        fleet.is_on(&kernel).await?;
+        fleet.assert_running(&kernel).await?;
         ensure!(fleet.boots() == [2, 2, 2]);
         print_overhead(fleet, "trial boot", service).await?;
 
@@ -47,17 +47,17 @@ async fn switch_boot_rollback_and_new_host_succeed() -> Result<()> {
         fleet.user.output(&format!("mv {} hidden", fleet.user.cache.folder.display())).await?;
         fleet.hosts.iter().try_for_each(|host| host.shell("nix-collect-garbage --delete-old").map(drop))?;
         fleet.user.cli("system rollback --wait", 0).await?;
-        fleet.is_on(&first).await?;
+        fleet.assert_running(&first).await?;
         fleet.user.output(&format!("mv hidden {}", fleet.user.cache.folder.display())).await?;
-        contains(&fleet.user.cli("system history", 0).await?, &["first", "second"])?;
+        assert_contains(&fleet.user.cli("system history", 0).await?, &["first", "second"])?;
 
-        fleet.launch(&fleet.user.build("image", &fleet.system().listing(4))?).await?;
-        fleet.serves().await?;
-        fleet.is_on(&first).await?;
+        fleet.launch(&fleet.user.build("image", &fleet.system().static_inventory(4))?).await?;
+        fleet.wait_until_serving().await?;
+        fleet.assert_running(&first).await?;
         let starts = fleet.hosts[3].read("var/log/lab-starts");
         ensure!(starts.trim() == first, "the new host started its service on {starts}");
         fleet.user.cli("status --check", 0).await?;
-        traffic.none_failed().await
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -69,30 +69,30 @@ async fn only_reboots_drain_and_drift_is_replaced() -> Result<()> {
         let image = fleet.start().await?;
         let traffic = fleet.traffic();
         fleet.user.cli("system reboot --wait", 0).await?;
-        fleet.is_on(&image).await?;
+        fleet.assert_running(&image).await?;
         ensure!(fleet.boots() == [2, 2, 2]);
 
         let pids = fleet.service_pids()?;
         let first = fleet.user.publish("first", &fleet.system().set("people.bob.role", "viewer"))?;
         fleet.push(&first, 0).await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
-        fleet.is_on(&first).await?;
+        fleet.assert_running(&first).await?;
         ensure!(fleet.service_pids()? == pids && fleet.boots() == [2, 2, 2], "a service was restarted");
 
         let manual = fleet.user.publish("manual", &fleet.system().kernel("2"))?;
         rebuild_by_hand(fleet, 1, &manual)?;
-        fleet.shows("system status", "drifted").await?;
+        fleet.wait_for_output("system status", "drifted").await?;
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boots() == [2, 3, 2]);
-        fleet.hosts[1].runs_and_boots(&manual)?;
-        contains(&fleet.user.cli("system status", 0).await?, &["drifted"])?;
+        fleet.hosts[1].assert_current_and_default(&manual)?;
+        assert_contains(&fleet.user.cli("system status", 0).await?, &["drifted"])?;
 
         let second = fleet.user.publish("second", &fleet.system())?;
         fleet.push(&second, 0).await?;
-        fleet.is_on(&second).await?;
+        fleet.assert_running(&second).await?;
         ensure!(fleet.boots() == [2, 4, 2]);
         ensure!(!fleet.user.cli("system status", 0).await?.contains("drifted"));
-        traffic.none_failed().await
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -130,7 +130,7 @@ async fn signed_index_gives_each_host_its_own_system() -> Result<()> {
         push_and_sign(fleet, &format!("{index} --nix-key nix.secret"), [&db_1, &web_2, &web_2]).await?;
         ensure!(fleet.service_pids()?[1..] == pids[1..], "a host without an entry was drained");
         fleet.user.cli("system status", 0).await?;
-        traffic.none_failed().await
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -142,11 +142,11 @@ async fn pack(fleet: &Fleet, entries: &str) -> Result<String> {
 async fn push_and_sign(fleet: &Fleet, arguments: &str, expected: [&str; 3]) -> Result<()> {
     let pids = fleet.service_pids()?;
     fleet.user.cli(&format!("system push {arguments}"), 0).await?;
-    fleet.shows("system status --output json", "\"unsigned\"").await?;
+    fleet.wait_for_output("system status --output json", "\"unsigned\"").await?;
     fleet.user.cli("system status", 0).await?;
     ensure!(fleet.service_pids()? == pids, "a host was drained for an unsigned index");
     let rollout = "$(deployinator system history --output json | jq -r '.rollouts[0].rollout')";
     fleet.user.cli(&format!("system sign {rollout} --key id --yes"), 0).await?;
     fleet.user.cli("system watch", 0).await?;
-    fleet.hosts.iter().zip(expected).try_for_each(|(host, system)| host.runs_and_boots(system))
+    fleet.hosts.iter().zip(expected).try_for_each(|(host, system)| host.assert_current_and_default(system))
 }

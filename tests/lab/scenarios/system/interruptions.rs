@@ -1,4 +1,4 @@
-//! Trials that lose their guard, their power or their host.
+//! System trials interrupted by a killed guard, a power cut or the loss of the host.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::without_network;
 use crate::{
     net,
-    system::{Fleet, SHARED, contains, run_scenario, wait},
+    system::{Fleet, SHARED, assert_contains, run_scenario, wait},
 };
 
 const KILL_GUARD: &str = "systemctl kill --signal KILL --kill-who main deployinator-guard";
@@ -26,16 +26,16 @@ async fn trial_survives_killed_guard_and_reverts_on_power_cut() -> Result<()> {
             wait("the activation runs", async || fleet.canary(&good)).await?.shell(KILL_GUARD)?;
             Ok(fs::write(&gate, "")?)
         })?;
-        fleet.is_on(&good).await?;
+        fleet.assert_running(&good).await?;
 
         // No agent runs on this system, so only systemd can restart the guard.
         let bad = fleet.user.publish("no-network", &without_network(fleet))?;
         tokio::try_join!(fleet.push(&bad, 1), async {
-            fleet.hosts[fleet.host_at(&bad, Stage::Confirming).await?].shell(KILL_GUARD)
+            fleet.hosts[fleet.wait_for_stage(&bad, Stage::Confirming).await?].shell(KILL_GUARD)
         })?;
-        fleet.is_on(&good).await?;
+        fleet.assert_running(&good).await?;
         ensure!(fleet.boots() == [1, 1, 1]);
-        traffic.none_failed().await?;
+        traffic.assert_no_failures().await?;
 
         fleet.set_policy("@system", "soak = \"2m\"").await?;
         for kernel in ["1", "2"] {
@@ -50,18 +50,18 @@ async fn cut_power_during_soak(fleet: &mut Fleet, kernel: &'static str, old: &st
     let traffic = fleet.traffic();
     let path = fleet.user.publish("interrupted", &fleet.system().kernel(kernel))?;
     fleet.user.cli(&format!("system push {path}"), 0).await?;
-    let index = fleet.host_at(&path, Stage::Soaking).await?;
+    let index = fleet.wait_for_stage(&path, Stage::Soaking).await?;
     let host = &mut fleet.hosts[index];
     let has_requests =
         format!("ss -Htn state established '( sport = 8080 and dst {} )' | grep .", net::LAB_ADDRESS);
     wait("the host gets requests", async || host.shell(&has_requests)).await?;
     host.cut_power()?;
     host.power_on()?;
-    contains(&fleet.user.cli("system watch", 3).await?, &["lost power"])?;
-    fleet.is_on(old).await?;
+    assert_contains(&fleet.user.cli("system watch", 3).await?, &["lost power"])?;
+    fleet.assert_running(old).await?;
     fleet.canary(&path)?;
     fleet.abort().await?;
-    traffic.some_failed().await
+    traffic.assert_some_failures().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,14 +78,14 @@ async fn host_that_is_lost_on_trial_halts_the_rollout() -> Result<()> {
         // As Auto Scaling does.
         list_hosts(4, &fleet.hosts[lost].name)?;
         fleet.launch(&image).await?;
-        halts_without(fleet, lost, &fatal, &image).await?;
-        fleet.shows("cluster show", "3 voters").await?;
+        assert_halts_without(fleet, lost, &fatal, &image).await?;
+        fleet.wait_for_output("cluster show", "3 voters").await?;
 
         let (fatal, lost) = hang_a_host(fleet).await?;
-        fleet.shows("system status", "rebooting or unreachable").await?;
+        fleet.wait_for_output("system status", "rebooting or unreachable").await?;
         fleet.user.cli(&format!("hosts remove {} --reason lost --yes", fleet.hosts[lost].name), 0).await?;
-        halts_without(fleet, lost, &fatal, &image).await?;
-        traffic.none_failed().await
+        assert_halts_without(fleet, lost, &fatal, &image).await?;
+        traffic.assert_no_failures().await
     })
     .await
 }
@@ -103,17 +103,17 @@ fn list_hosts(count: u8, terminated: &str) -> Result<()> {
 async fn hang_a_host(fleet: &Fleet) -> Result<(String, usize)> {
     let fatal = fleet.user.publish("fatal", &fleet.system().kernel("hangs"))?;
     fleet.user.cli(&format!("system push {fatal}"), 0).await?;
-    let index = fleet.host_at(&fatal, Stage::Rebooting).await?;
+    let index = fleet.wait_for_stage(&fatal, Stage::Rebooting).await?;
     wait("the kernel hangs", async || fleet.canary(&fatal)).await?;
     Ok((fatal, index))
 }
 
-async fn halts_without(fleet: &mut Fleet, lost: usize, fatal: &str, old: &str) -> Result<()> {
+async fn assert_halts_without(fleet: &mut Fleet, lost: usize, fatal: &str, old: &str) -> Result<()> {
     fleet.hosts.remove(lost);
-    contains(&fleet.user.cli("system watch", 3).await?, &["terminated or removed"])?;
-    fleet.serves().await?;
+    assert_contains(&fleet.user.cli("system watch", 3).await?, &["terminated or removed"])?;
+    fleet.wait_until_serving().await?;
     fleet.user.cli("system status", 0).await?;
     fleet.abort().await?;
     ensure!(fleet.hosts.iter().all(|host| host.trial().is_none()), "a second host began to try {fatal}");
-    fleet.is_on(old).await
+    fleet.assert_running(old).await
 }

@@ -10,7 +10,7 @@ mod refusals;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::system::{Definition, Fleet, contains, time_to_go_back};
+use crate::system::{Definition, Fleet, assert_contains, revert_time};
 
 const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=false\n";
 
@@ -20,7 +20,7 @@ struct Failure {
     system: Definition,
     /// A part of the CLI's output.
     reason: &'static str,
-    /// The boots that the trial and the way back take.
+    /// The boots that the trial and the revert take.
     boots: usize,
 }
 
@@ -30,22 +30,22 @@ impl Failure {
     }
 
     /// Pushes the system. One host must try it and return to `old`, without a failed request.
-    async fn reverts_to(self, old: &str, fleet: &Fleet) -> Result<()> {
+    async fn assert_reverts_to(self, old: &str, fleet: &Fleet) -> Result<()> {
         let check = async {
             let path = fleet.user.publish(self.label, &self.system)?;
             let all_boots = || fleet.boots().iter().sum::<usize>();
             let traffic = fleet.traffic();
             let before = all_boots();
-            contains(&fleet.push(&path, 1).await?, &[self.reason])?;
-            fleet.is_on(old).await?;
+            assert_contains(&fleet.push(&path, 1).await?, &[self.reason])?;
+            fleet.assert_running(old).await?;
             ensure!(all_boots() - before == self.boots, "{} boots", all_boots() - before);
-            contains(&fleet.push(&path, 5).await?, &["quarantined"])?;
-            traffic.none_failed().await?;
-            time_to_go_back(fleet, fleet.canary(&path)?).await
+            assert_contains(&fleet.push(&path, 5).await?, &["quarantined"])?;
+            traffic.assert_no_failures().await?;
+            revert_time(fleet, fleet.canary(&path)?).await
         };
         let (total, back) = check.await.context(self.label)?;
         println!(
-            "figures: {}: in service {total:.1} s after the grant; going back took {back:.1} s",
+            "figures: {}: in service {total:.1} s after the grant; the revert took {back:.1} s",
             self.label
         );
         Ok(())

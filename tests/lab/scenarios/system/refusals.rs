@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::default_configuration;
-use crate::system::{contains, run_scenario};
+use crate::system::{assert_contains, run_scenario};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
@@ -32,11 +32,11 @@ async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
         ];
         for (system, reason) in cases {
             let path = fleet.user.publish("wrong", &system)?;
-            contains(&fleet.push(&path, 3).await?, &[reason])?;
+            assert_contains(&fleet.push(&path, 3).await?, &[reason])?;
             fleet.abort().await?;
         }
         let path = fleet.user.build("default", &default_configuration(fleet))?;
-        contains(
+        assert_contains(
             &fleet.user.cli(&format!("system push {path} --nix-key nix.secret --dry-run"), 3).await?,
             &["deployinator.json"],
         )?;
@@ -44,8 +44,8 @@ async fn wrong_system_is_refused_before_any_drain() -> Result<()> {
         let events = fleet.events("@system").await?;
         ensure!(events.iter().all(|event| event["kind"] != "granted"), "a host got a slot");
         ensure!(fleet.service_pids()? == pids, "a service was restarted");
-        fleet.is_on(&image).await?;
-        traffic.none_failed().await
+        fleet.assert_running(&image).await?;
+        traffic.assert_no_failures().await
     })
     .await
 }

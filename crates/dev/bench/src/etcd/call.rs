@@ -29,7 +29,7 @@ impl Client {
         let response = client.call("/etcdserverpb.Lease/LeaseGrant", number(1, LEASE_S)).await?;
         client.lease = match field(&response, 2) {
             Some(Field::Number(lease)) => lease,
-            _ => anyhow::bail!("a lease without a number"),
+            _ => anyhow::bail!("missing lease id in the response"),
         };
         Ok(client)
     }
@@ -40,7 +40,7 @@ impl Client {
         let response = self.call("/v3lockpb.Lock/Lock", request).await?;
         match field(&response, 2) {
             Some(Field::Text(key)) => Ok(key.to_vec()),
-            _ => anyhow::bail!("a lock without a key"),
+            _ => anyhow::bail!("missing lock key in the response"),
         }
     }
 

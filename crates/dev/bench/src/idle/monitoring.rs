@@ -55,7 +55,7 @@ impl Receiver {
             loop {
                 tokio::select! {
                     () = count.closed() => return,
-                    Ok(()) = answer(&listener, &acceptor) => count.send_modify(|count| *count += 1),
+                    Ok(()) = respond(&listener, &acceptor) => count.send_modify(|count| *count += 1),
                 }
             }
         });
@@ -63,7 +63,7 @@ impl Receiver {
     }
 
     /// Waits until both targets have had a message for each rollout.
-    pub(super) async fn notified_of(&mut self, rollouts: usize) -> Result<()> {
+    pub(super) async fn wait_for_notifications(&mut self, rollouts: usize) -> Result<()> {
         let arrived =
             timeout(Duration::from_secs(60), self.messages.wait_for(|count| *count >= 2 * rollouts));
         arrived.await.context("wait for the notifications")??;
@@ -71,7 +71,7 @@ impl Receiver {
     }
 }
 
-async fn answer(listener: &TcpListener, acceptor: &TlsAcceptor) -> Result<()> {
+async fn respond(listener: &TcpListener, acceptor: &TlsAcceptor) -> Result<()> {
     let mut stream = BufReader::new(acceptor.accept(listener.accept().await?.0).await?);
     stream.read_line(&mut String::new()).await?;
     stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await?;

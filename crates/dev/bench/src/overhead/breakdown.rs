@@ -58,22 +58,22 @@ pub(crate) struct Breakdown {
 
 /// The timestamps of one host's change.
 #[derive(Debug, Clone, Copy)]
-struct Turn {
+struct HostTimes {
     left: SystemTime,
     drained: SystemTime,
     signalled: SystemTime,
     stopped: SystemTime,
     began: SystemTime,
-    listens: SystemTime,
+    listening: SystemTime,
     registered: SystemTime,
     in_service: SystemTime,
 }
 
-impl Turn {
+impl HostTimes {
     fn service_time(&self, soak: Duration) -> Duration {
         since(self.left, self.drained)
             + since(self.signalled, self.stopped)
-            + since(self.began, self.listens)
+            + since(self.began, self.listening)
             + since(self.registered, self.in_service)
             + soak
     }
@@ -93,17 +93,17 @@ impl Breakdown {
         hosts.extend(
             marks.iter().filter(|mark| during.contains(&mark.at)).map(|mark| (mark.host.as_str(), ())),
         );
-        let turns = hosts.into_keys().map(|host| {
-            let turn = turn(rolled, host, marks, target_changes);
-            turn.with_context(|| format!("the timeline of {host} in rollout {} is not complete", rolled.id))
+        let all_times = hosts.into_keys().map(|host| {
+            let host_times = host_times(rolled, host, marks, target_changes);
+            host_times.with_context(|| format!("the timeline of {host} in rollout {} is not complete", rolled.id))
         });
-        let mut turns = turns.collect::<Result<Vec<Turn>>>()?;
-        turns.sort_by_key(|turn| turn.left);
-        let service_time: Vec<Duration> = turns.iter().map(|turn| turn.service_time(soak)).collect();
+        let mut all_times = all_times.collect::<Result<Vec<HostTimes>>>()?;
+        all_times.sort_by_key(|host| host.left);
+        let service_time: Vec<Duration> = all_times.iter().map(|host| host.service_time(soak)).collect();
         Ok(Self {
             wall: rolled.took(),
             ideal: ideal(&service_time, slots),
-            gaps: gaps(rolled, &turns, slots, soak),
+            gaps: gaps(rolled, &all_times, slots, soak),
             service_time,
         })
     }
@@ -118,7 +118,7 @@ impl Breakdown {
 }
 
 /// The timestamps of one host, or `None` if any is missing.
-fn turn(rolled: &CompletedRollout, host: &str, marks: &[Mark], target_changes: &[Change]) -> Option<Turn> {
+fn host_times(rolled: &CompletedRollout, host: &str, marks: &[Mark], target_changes: &[Change]) -> Option<HostTimes> {
     let time_of = |moment| {
         let is_match = |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rolled.pushed;
         marks.iter().find(is_match).map(|mark| mark.at)
@@ -134,13 +134,13 @@ fn turn(rolled: &CompletedRollout, host: &str, marks: &[Mark], target_changes: &
     };
     let registered = host_changes.find(|change| change.state == TargetState::Initial)?;
     let in_service = host_changes.find(|change| change.state == TargetState::InService)?;
-    Some(Turn {
+    Some(HostTimes {
         left: left.at,
         drained: drained.at,
         signalled: time_of(Moment::Signalled)?,
         stopped: time_of(Moment::Stopped)?,
         began: time_of(Moment::Started)?,
-        listens: time_of(Moment::Listening)?,
+        listening: time_of(Moment::Listening)?,
         registered: registered.at,
         in_service: in_service.at,
     })
@@ -151,32 +151,32 @@ fn turn(rolled: &CompletedRollout, host: &str, marks: &[Mark], target_changes: &
 fn ideal(service_time: &[Duration], slots: usize) -> Duration {
     let (wave, rest) = service_time.split_at(slots.min(service_time.len()));
     let mut free = vec![wave.iter().max().copied().unwrap_or_default(); slots.max(1)];
-    for turn in rest {
+    for duration in rest {
         if let Some(first) = free.iter_mut().min() {
-            *first += *turn;
+            *first += *duration;
         }
     }
     free.into_iter().max().unwrap_or_default()
 }
 
-fn gaps(rolled: &CompletedRollout, turns: &[Turn], slots: usize, soak: Duration) -> Vec<(Gap, Duration)> {
-    let soaked = |turn: &Turn| turn.in_service + soak;
+fn gaps(rolled: &CompletedRollout, all_times: &[HostTimes], slots: usize, soak: Duration) -> Vec<(Gap, Duration)> {
+    let soaked = |host: &HostTimes| host.in_service + soak;
     let mut gaps = Vec::new();
-    for (number, turn) in turns.iter().enumerate() {
-        gaps.push((Gap::Stop, since(turn.drained, turn.signalled)));
-        gaps.push((Gap::Start, since(turn.stopped, turn.began)));
-        gaps.push((Gap::Join, since(turn.listens, turn.registered)));
+    for (number, host) in all_times.iter().enumerate() {
+        gaps.push((Gap::Stop, since(host.drained, host.signalled)));
+        gaps.push((Gap::Start, since(host.stopped, host.began)));
+        gaps.push((Gap::Join, since(host.listening, host.registered)));
         if number < slots {
-            gaps.push((Gap::First, since(rolled.pushed, turn.left)));
+            gaps.push((Gap::First, since(rolled.pushed, host.left)));
             continue;
         }
         // A slot is free once the whole first wave and at least `number - slots + 1` hosts have finished.
-        let mut finished: Vec<SystemTime> = turns.iter().map(soaked).collect();
+        let mut finished: Vec<SystemTime> = all_times.iter().map(soaked).collect();
         finished.sort_unstable();
         let freed = finished[(number - slots).max(slots - 1)];
-        gaps.push((Gap::HandOver, since(freed, turn.left)));
+        gaps.push((Gap::HandOver, since(freed, host.left)));
     }
-    if let Some(last) = turns.iter().map(soaked).max() {
+    if let Some(last) = all_times.iter().map(soaked).max() {
         gaps.push((Gap::Last, since(last, rolled.ended)));
     }
     gaps

@@ -1,4 +1,4 @@
-//! A release of many files on its way to three hosts, whole and after one file has changed, compared with rsync.
+//! Compares transfers of a many-file release to three hosts with rsync: in full, and after one file has changed.
 
 use std::{
     fs,
@@ -26,8 +26,8 @@ use crate::{
 };
 
 const HOSTS: usize = 3;
-/// The name of each way, and its lines in the service's table.
-const WAYS: [(&str, &str); 3] = [
+/// The name of each transfer method, and its lines in the service's table.
+const METHODS: [(&str, &str); 3] = [
     ("upload", "sources = ['upload']\n"),
     ("upload, with `user`", "sources = ['upload']\nuser = 'nobody'\n"),
     ("the hosts' own path, with `user`", "user = 'nobody'\n"),
@@ -58,22 +58,22 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         payload::dependencies(&root, 0..files, 1)?;
         let release = format!("{files} files, {:.0} MB", megabytes(&root).await?);
         let mut theirs = Vec::new();
-        let mut ours = WAYS.map(|_| Vec::new());
+        let mut ours = METHODS.map(|_| Vec::new());
         for _ in 0..rounds {
             theirs.push(with_rsync(run, &network, &root).await?);
-            for ((_, service), costs) in WAYS.iter().zip(&mut ours) {
+            for ((_, service), costs) in METHODS.iter().zip(&mut ours) {
                 costs.push(with_agents(run, &network, &root, files, service).await?);
             }
         }
         let theirs = Cost::median(&theirs);
-        for ((way, _), costs) in WAYS.iter().zip(&ours) {
+        for ((method, _), costs) in METHODS.iter().zip(&ours) {
             let ours = Cost::median(costs);
-            table.row(ours.row(&release, way));
+            table.row(ours.row(&release, method));
             for (case, ratio) in [
                 ("whole", ours.whole_s / theirs.whole_s),
                 ("one file changed", ours.change_s / theirs.change_s),
             ] {
-                let what = format!("{files} files, {way}, {case}: time, divided by that of `rsync`");
+                let what = format!("{files} files, {method}, {case}: time, divided by that of `rsync`");
                 section.figures.push(Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
             }
         }
@@ -93,13 +93,13 @@ impl Cost {
         }
     }
 
-    fn row(self, release: &str, way: &str) -> [String; 5] {
+    fn row(self, release: &str, method: &str) -> [String; 5] {
         let [whole, change] = [self.whole_s, self.change_s].map(|seconds| format!("{seconds:.1} s"));
-        [release.to_owned(), way.to_owned(), whole, change, format!("{:.1} MB", self.change_mb)]
+        [release.to_owned(), method.to_owned(), whole, change, format!("{:.1} MB", self.change_mb)]
     }
 }
 
-/// The disk space below `dir`. A file with several hard links counts once.
+/// The disk usage of `dir`. A file with several hard links counts once.
 async fn megabytes(dir: &Path) -> Result<f64> {
     let listed = output(Command::new("du").args(["--summarize", "--block-size=1"]).arg(dir)).await?;
     Ok(listed.split_whitespace().next().context("read the output of du")?.parse::<f64>()? / 1e6)
@@ -109,7 +109,7 @@ async fn sync() -> Result<()> {
     output(&mut Command::new("sync")).await.map(drop)
 }
 
-/// Writes a version of the first file, and flushes the disk, so that nothing pays for earlier writes.
+/// Writes a version of the first file, and flushes the disk, so that earlier writes are not measured.
 async fn prepare(root: &Path, version: usize) -> Result<()> {
     payload::dependencies(root, 0..1, version)?;
     sync().await

@@ -1,4 +1,4 @@
-//! A container image on its way to three hosts, compared with a registry, `skopeo copy` and `umoci unpack`.
+//! Compares the transfer of a container image to three hosts with a registry, `skopeo copy` and `umoci unpack`.
 
 use std::{
     env, fs,
@@ -96,17 +96,17 @@ fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table)
         let what = format!("{case}: {what}, divided by that with a registry");
         section.figures.push(Figure::new(what, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
     }
-    let ways = [
+    let methods = [
         ("`deployinator push ARCHIVE`", (|it| it.ours) as fn(&Costs) -> Cost),
         ("`skopeo copy` to the registry", |it| it.upload),
         ("then `skopeo copy` and `umoci unpack` on each host", |it| it.pull),
     ];
-    for (way, cost) in ways {
+    for (method, cost) in methods {
         let [seconds, sent] =
             [time as fn(Cost) -> f64, bytes].map(|of| median(costs.iter().map(cost).map(of)));
         table.row([
             case.to_owned(),
-            way.to_owned(),
+            method.to_owned(),
             format!("{seconds:.1} s"),
             format!("{:.2} MB", sent / 1e6),
         ]);
@@ -122,7 +122,7 @@ async fn build(run: &Run, base: &Path, dir: &Path) -> Result<[PathBuf; 2]> {
     Ok([dir.join("1.tar"), dir.join("2.tar")])
 }
 
-/// Flushes the disk first, so that nothing pays for earlier writes.
+/// Flushes the disk first, so that earlier writes are not measured.
 async fn cost_of(network: &Network, work: impl Future<Output = Result<()>>) -> Result<Cost> {
     output(&mut Command::new("sync")).await?;
     let sent = || network.sent().map(|sent| sent.iter().sum::<u64>());
@@ -146,10 +146,10 @@ async fn with_registry(run: &Run, network: &Network, archives: &[PathBuf]) -> Re
         .stderr(Stdio::null());
     let mut registry = registry.spawn().context("start docker-registry")?;
     let url = format!("http://{CLIENT_ADDRESS}:{REGISTRY_PORT}/v2/");
-    let ask = async || {
+    let is_ready = async || {
         Ok(output(network.client.command("curl").args(["-fs", "--noproxy", "*", &url])).await.is_ok())
     };
-    wait_until("the registry answers", ask).await?;
+    wait_until("the registry answers", is_ready).await?;
     let shell = |mut command: Command, script: String| {
         command.args(["-ec", &script]).current_dir(dir.path()).env("NO_PROXY", "*").env("no_proxy", "*");
         command

@@ -95,7 +95,7 @@ impl Namespace {
         Ok(Self { pid: holder.id().context("unshare has exited")?, _holder: holder })
     }
 
-    /// The words to put before a command to run it here.
+    /// The command prefix that enters this namespace.
     pub(super) fn prefix(&self) -> [String; 2] {
         ["nsenter".into(), format!("--net=/proc/{}/ns/net", self.pid)]
     }

@@ -68,7 +68,7 @@ impl Meter {
     }
 
     /// The totals so far.
-    #[allow(clippy::cast_precision_loss, reason = "no run sends that much")]
+    #[allow(clippy::cast_precision_loss, reason = "the counters fit in an f64")]
     pub(super) fn count(&self) -> Count {
         let Totals { bytes, messages } = &*self.totals;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;

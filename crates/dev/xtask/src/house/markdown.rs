@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn code_and_footnotes_hold_no_links() {
+    fn links_in_code_and_footnotes_are_ignored() {
         let text = "`[a](a.md)`\n```text\n[b](b.md)\n~~~\n```\n[^1]: words.md\n[x] (y)\n~~~\n[z](z.md)\n~~~\n[c](c.md)";
         assert_eq!(found(text), [(11, "c.md")]);
     }

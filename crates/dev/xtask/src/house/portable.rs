@@ -1,4 +1,4 @@
-//! Checks that the command line uses no Linux-only paths. The step `macos` checks its types, which do not show these.
+//! Checks that the CLI uses no Linux-only paths, which the type check in the `macos` step cannot detect.
 
 use anyhow::Result;
 

@@ -16,7 +16,7 @@ const PREPARE: &str = r#"--customize-hook=export APT_CONFIG=$MMDEBSTRAP_APT_CONF
 apt-get clean && apt-get install --yes --download-only caddy runc openssl &&
 mkdir "$1/packages" && mv "$1"/var/cache/apt/archives/*.deb "$1/packages""#;
 
-/// Returns its folder, which is made once.
+/// Returns the root directory, creating it on first use.
 pub(super) fn root(shell: &Shell, target_directory: &Path) -> Result<PathBuf> {
     let root = target_directory.join("lab-debian-13");
     if root.exists() {
@@ -31,8 +31,8 @@ pub(super) fn root(shell: &Shell, target_directory: &Path) -> Result<PathBuf> {
     let mut command = Command::new("mmdebstrap");
     command.args(["--quiet", "--variant=apt", PACKAGES, PREPARE, "trixie"]).arg(&partial);
     let ran = shell.run(command)?;
-    ensure!(ran.succeeded, "mmdebstrap failed\n{}", ran.unseen);
-    // Without this file, systemd takes each boot for the first, and asks questions.
+    ensure!(ran.succeeded, "mmdebstrap failed\n{}", ran.unprinted_output);
+    // Without this file, systemd treats each boot as the first, and prompts for settings.
     fs::write(partial.join("etc/machine-id"), "").context("write the machine id")?;
     fs::rename(&partial, &root).with_context(|| format!("create {}", root.display()))?;
     Ok(root)

@@ -113,7 +113,7 @@ fn unlisted_crate_fails() {
 }
 
 #[test]
-fn a_row_without_a_crate_fails() {
+fn entry_for_a_removed_crate_is_reported() {
     let packages: Vec<_> = ALLOWED.iter().skip(1).map(|(name, _)| crate_json(name, &[])).collect();
     assert_one_problem(&found_in(&packages), &["crate model is gone"]);
 }

@@ -30,7 +30,7 @@ type Bug<'a> = (&'a str, &'a Edit);
 pub(super) fn plant(text: &str, edits: &[Bug<'_>]) -> Result<String> {
     let mut places: Vec<(Range<usize>, Vec<Bug<'_>>)> = Vec::new();
     for (name, edit) in edits {
-        let place = place(text, edit).with_context(|| format!("find the place of {name}"))?;
+        let place = place(text, edit).with_context(|| format!("locate the edit for {name}"))?;
         match places.iter_mut().find(|(other, _)| *other == place) {
             Some((_, bugs)) => bugs.push((name, edit)),
             None => places.push((place, vec![(name, edit)])),

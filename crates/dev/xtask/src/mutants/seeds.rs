@@ -29,23 +29,23 @@ pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Optio
         (fast, " --fast"),
         (cron, " --cron"),
     ];
-    let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
-    let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
-    let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
+    let sim_flags = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
+    let known = seed.map(|seed| run(binary, sim_flags, name, seed, 1)).transpose()?.flatten();
+    let found = known.map_or_else(|| run(binary, sim_flags, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Violation { seed, promise }) = found else { return Ok(None) };
     ensure!(promise != "panic", "{name} panics with seed {seed}: an invariant must catch it instead");
-    if let Some(Violation { promise, .. }) = run(binary, world, "", seed, 1)? {
+    if let Some(Violation { promise, .. }) = run(binary, sim_flags, "", seed, 1)? {
         bail!(
-            "with no bug enabled, seed {seed} breaks {promise}; `cargo xtask sim{world} --replay {seed}` shows it"
+            "with no bug enabled, seed {seed} breaks {promise}; `cargo xtask sim{sim_flags} --replay {seed}` shows it"
         );
     }
-    Ok(Some(Caught { after: format!("seed {seed}"), promise, seed: Some(seed), story: String::new() }))
+    Ok(Some(Caught { after: format!("seed {seed}"), promise, seed: Some(seed), trace: String::new() }))
 }
 
-fn run(binary: &Path, world: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Violation>> {
+fn run(binary: &Path, sim_flags: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Violation>> {
     let mut command = Command::new(binary);
     command.args(["--brief", "--from", &from.to_string(), "--seeds", &seeds.to_string()]);
-    command.args(world.split_whitespace());
+    command.args(sim_flags.split_whitespace());
     command.env(SWITCH, name).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
     let began = Instant::now();

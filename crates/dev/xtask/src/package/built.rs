@@ -153,7 +153,7 @@ fn add_target(triple: &str) -> Result<()> {
     let mut command = Command::new("rustup");
     let status = command.args(["target", "add", triple]).stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("start {}", describe(&command)))?;
-    ensure!(status.success(), "{} ended with {status}", describe(&command));
+    ensure!(status.success(), "{} failed with {status}", describe(&command));
     Ok(())
 }
 

@@ -23,7 +23,7 @@ const SHELLS: [(&str, &str, &str, &str); 3] = [
 /// Repository folders to ship, and their destinations.
 const FOLDERS: [(&str, &str); 5] = [
     ("packaging/systemd", "lib/systemd/system"),
-    // systemd looks in `share` below both `/usr/local` and `~/.local`, but in `lib` only below the first.
+    // systemd looks in `share` under both `/usr/local` and `~/.local`, but in `lib` only under the first.
     ("packaging/systemd/user", "share/systemd/user"),
     ("packaging/nginx", "share/deployinator/nginx"),
     ("packaging/inventory", "share/deployinator/inventory"),
@@ -79,7 +79,7 @@ pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
             if path.is_dir() {
                 folders.push(path);
             } else {
-                found.push(path.strip_prefix(folder).context("a file outside of its folder")?.to_owned());
+                found.push(path.strip_prefix(folder).context("make a path relative")?.to_owned());
             }
         }
     }
@@ -106,7 +106,7 @@ fn write(to: &Path, text: &[u8]) -> Result<()> {
 }
 
 fn create_parent(file: &Path) -> Result<()> {
-    let folder = file.parent().with_context(|| format!("{} is in no folder", file.display()))?;
+    let folder = file.parent().with_context(|| format!("{} has no parent directory", file.display()))?;
     fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))
 }
 

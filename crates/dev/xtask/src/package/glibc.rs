@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_version_is_found_by_number() {
+    fn versions_are_compared_numerically() {
         let symbols = "\
 0000000000000000      DF *UND*\t0000000000000000 (GLIBC_2.9)  pipe2
 0000000000000000      DF *UND*\t0000000000000000 (GLIBC_2.34) pthread_create

@@ -38,7 +38,7 @@ fn platform_of<'n>(name: &'n str, version: &str) -> Option<&'n str> {
     (!platform.trim_end_matches("-darwin").contains('-')).then_some(platform)
 }
 
-/// Packs the files of `from` below the folder `top`. `date` is in seconds, and applies to all of them.
+/// Packs the files of `from` under the folder `top`. `date` is in seconds, and applies to all of them.
 pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()> {
     // A later run would list a partial file under the final name as a package.
     let partial = to.with_extension("partial");
@@ -64,7 +64,7 @@ pub(super) fn tarball(from: &Path, top: &str, date: u64, to: &Path) -> Result<()
     }
     drop(archive.into_inner().with_context(|| format!("write {}", partial.display()))?);
     let status = gzip.wait().context("wait for gzip")?;
-    ensure!(status.success(), "gzip ended with {status}");
+    ensure!(status.success(), "gzip failed with {status}");
     fs::rename(&partial, to).with_context(|| format!("create {}", to.display()))
 }
 

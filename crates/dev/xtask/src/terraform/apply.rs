@@ -84,7 +84,7 @@ fn apply_one(shell: &Shell, work: &Workspace, moto: &Moto, root: &Path, example:
             return Ok(Outcome::Failed(format!(
                 "{example}: terraform {} on moto\n{}",
                 args[0],
-                errors(&ran.unseen)
+                errors(&ran.unprinted_output)
             )));
         }
     }
@@ -141,7 +141,7 @@ impl Moto {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let process = command.spawn().with_context(|| format!("start moto with {}", python.display()))?;
         let mut moto = Self { process, url: String::new() };
-        let mut lines = BufReader::new(moto.process.stderr.take().context("moto's stderr")?).lines();
+        let mut lines = BufReader::new(moto.process.stderr.take().context("capture moto's stderr")?).lines();
         let mut output = Vec::new();
         for line in lines.by_ref() {
             let line = line.context("read moto's output")?;
@@ -152,7 +152,7 @@ impl Moto {
             output.push(line);
         }
         if moto.url.is_empty() {
-            bail!("moto ended: {}", output.join("\n"));
+            bail!("moto exited: {}", output.join("\n"));
         }
         // Keep draining the pipe, or moto would block on its log.
         thread::spawn(move || lines.for_each(drop));
@@ -162,7 +162,7 @@ impl Moto {
 
 impl Drop for Moto {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plan_is_read_among_other_lines() {
+    fn plan_summary_is_parsed_from_json_output() {
         let output = r#"{"@level":"info","type":"version"}
             {"@level":"info","changes":{"add":0,"change":3,"import":0,"remove":0,"operation":"plan"},"type":"change_summary"}
             {"@level":"info","outputs":{},"type":"outputs"}"#;

@@ -6,7 +6,7 @@
 const DEADLINE: &str = "deadline has elapsed";
 /// The end of the message when a Tokio timeout is unwrapped.
 const ELAPSED: &str = ": Elapsed(())";
-/// Starts a line by which a test reports a broken promise that it had no time to assert.
+/// The prefix of a line that reports a violation found before a timeout, which rules out a retry.
 const NO_RETRY: &str = "no retry: ";
 /// The longest summary of a failure, in words.
 const SUMMARY_WORDS: usize = 60;

@@ -1,6 +1,6 @@
 //! Assigns a test to a step of `cargo verify`, by the reason in its `#[ignore]`.
 
-/// The reason of a stress test beside which no other test may run.
+/// The ignore reason of a stress test that must run alone.
 pub(super) const NEEDS_ALL_CORES: &str = "stress test, needs all cores";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -100,7 +100,7 @@ fn ignore_reasons(executable: &Path) -> Result<BTreeMap<String, String>> {
 fn output(command: &mut Command) -> Result<String> {
     let output =
         command.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(command)))?;
-    ensure!(output.status.success(), "{} ended with {}", describe(command), output.status);
+    ensure!(output.status.success(), "{} failed with {}", describe(command), output.status);
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -165,7 +165,7 @@ mod tests {
     fn ignore_reasons_are_read_from_a_real_test_program() {
         let reasons = ignore_reasons(&std::env::current_exe().unwrap()).unwrap();
         assert_eq!(
-            reasons["verify::snapshot::tests::the_copy_follows_commits_and_leaves_edits_alone"],
+            reasons["verify::snapshot::tests::checkout_uses_head_and_preserves_local_edits"],
             "needs git"
         );
     }

@@ -31,7 +31,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
 const MAX_RETRIES: usize = 12;
 const SLOWEST_SHOWN: usize = 10;
 const OUTPUT_LINES_SHOWN: usize = 400;
-/// Starts the line by which a test says that it cannot run here.
+/// The prefix of the line that a test prints when it skips itself.
 const SKIPPED: &str = "skipped: ";
 /// The exit code of `timeout` when the limit was reached.
 const TIMED_OUT: i32 = 124;
@@ -120,14 +120,14 @@ impl Runner {
             tests.retain(|test| self.repeat.contains(&test.id()));
         }
         let selected = tests.len();
-        let (alone, together) =
+        let (exclusive, parallel) =
             tests.into_iter().partition(|test| test.ignore_reason() == Some(NEEDS_ALL_CORES));
         let stop = AtomicBool::new(false);
-        let mut attempts = self.run_batch(shell, together, self.jobs, &stop)?;
-        attempts.extend(self.run_batch(shell, alone, 1, &stop)?);
+        let mut attempts = self.run_batch(shell, parallel, self.jobs, &stop)?;
+        attempts.extend(self.run_batch(shell, exclusive, 1, &stop)?);
         let mut notes = Vec::new();
-        let late = attempts.iter().filter(|attempt| self.may_retry(attempt)).count();
-        if late <= MAX_RETRIES && !stop.into_inner() {
+        let retryable = attempts.iter().filter(|attempt| self.may_retry(attempt)).count();
+        if retryable <= MAX_RETRIES && !stop.into_inner() {
             for attempt in attempts.iter_mut().filter(|attempt| self.may_retry(attempt)) {
                 notes.push(format!("retried: {}: {}", attempt.test.id(), failure::summary(&attempt.output)));
                 *attempt = self.attempt(shell, attempt.test)?;
@@ -175,18 +175,18 @@ impl Runner {
         let (status, output) = crate::shell::run_to_file(self.command(test))?;
         let mut attempt = Attempt { test, passed: status.success(), took: began.elapsed(), output };
         let result = attempt.output.lines().rfind(|line| line.starts_with("test result: "));
-        let objection = if status.code() == Some(TIMED_OUT) {
-            Some(format!("it was ended after {} s", self.time_limit.as_secs()))
+        let failure_reason = if status.code() == Some(TIMED_OUT) {
+            Some(format!("it was killed after {} s", self.time_limit.as_secs()))
         } else if attempt.passed && !result.is_some_and(|line| line.contains(" 1 passed;")) {
-            Some("its program ended without running it".to_owned())
+            Some("the test binary exited without running it".to_owned())
         } else if attempt.skipped().is_some() && !self.allows_skips {
             Some("it skipped itself, and with --all or CI=true every selected test must run".to_owned())
         } else {
             None
         };
-        if let Some(objection) = objection {
+        if let Some(failure_reason) = failure_reason {
             attempt.passed = false;
-            attempt.output.push_str(&format!("\nno retry: {objection}\n"));
+            attempt.output.push_str(&format!("\nno retry: {failure_reason}\n"));
         }
         if shell.verbose() {
             let verdict = if attempt.passed { "ok" } else { "FAILED" };

@@ -1,4 +1,4 @@
-//! The changed files, by which `--quick` chooses crates and `--landing` slow steps.
+//! Finds changed files, which select the crates for `--quick` and the slow steps for `--landing`.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ const WORKSPACE_FILES: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests/cluster";
 const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
 
-/// A fresh clone does not know the last landing, so the commits of the hours before `HEAD` count as new.
+/// A fresh clone does not know which commit CI last checked, so the last few hours of commits count as new.
 pub(super) fn landing_base(shell: &Shell) -> Result<String> {
     let time = shell.git(["log", "-1", "--no-show-signature", "--format=%ct"])?;
     let time: u64 = time.trim_end().parse().context("read the time of HEAD")?;
@@ -38,7 +38,7 @@ pub(super) fn landing_base(shell: &Shell) -> Result<String> {
 pub(crate) struct Changes {
     root: PathBuf,
     files: Vec<PathBuf>,
-    /// The changed crates, with their folders below the root.
+    /// The changed crates, with their folders under the root.
     crates: BTreeMap<String, PathBuf>,
 }
 
@@ -79,7 +79,7 @@ impl Changes {
         paths.filter(|path| parts.iter().any(|part| path.contains(part))).count()
     }
 
-    /// Whether this file, by its path below the root, is in a changed crate.
+    /// Whether this file, by its path under the root, is in a changed crate.
     pub(crate) fn has_crate_of(&self, path: &Path) -> bool {
         self.crates.values().any(|folder| path.starts_with(folder))
     }

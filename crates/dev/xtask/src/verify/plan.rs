@@ -17,7 +17,7 @@ pub(super) fn by_name(names: &[String]) -> Result<Vec<&'static Step>> {
     Ok(STEPS.iter().filter(|step| names.iter().any(|name| name == step.name)).collect())
 }
 
-/// A landing ends with the slow steps of its changes. Those with most changed files go first, because time may run out.
+/// With `--landing`, slow steps affected by the changes run last, the most affected first, because time may run out.
 pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
     let (mut steps, mut others): (Vec<_>, Vec<_>) = STEPS.iter().partition(|step| is_required(step, tier));
     if let Tier::Landing(_, changes) = tier {
@@ -32,7 +32,7 @@ pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
     steps
 }
 
-/// Whether a step may start. Only a landing's steps for its changes are limited.
+/// Whether a step may start. The time limit applies only to the steps that `--landing` adds for changed files.
 pub(super) fn has_time(step: &Step, tier: &Tier, time_left: Duration) -> bool {
     match (step.when, tier) {
         (When::Slow { minutes, .. }, Tier::Landing(..)) if !is_required(step, tier) => {
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_step_is_refused_with_the_known_ones() {
+    fn unknown_step_error_lists_valid_steps() {
         let error = by_name(&["tests".to_owned()]).map(names).unwrap_err().to_string();
         assert!(error.contains("\"tests\"") && error.contains("test, extended"), "{error}");
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_landing_adds_the_steps_of_its_changes_while_it_has_time() {
+    fn landing_adds_affected_steps_within_time_limit() {
         let files =
             ["README.md", "crates/ui/a.rs", "crates/host/src/images/a.rs", "crates/util/ociimage/b.rs"];
         let tier = landing(Share(1), &files);

@@ -52,7 +52,7 @@ impl fmt::Display for Problem {
 
 impl From<CommandResult> for StepResult {
     fn from(ran: CommandResult) -> Self {
-        if ran.succeeded { Self::Passed { notes: Vec::new() } } else { Self::Failed { report: ran.unseen } }
+        if ran.succeeded { Self::Passed { notes: Vec::new() } } else { Self::Failed { report: ran.unprinted_output } }
     }
 }
 

@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs git"]
-    fn the_copy_follows_commits_and_leaves_edits_alone() -> Result<()> {
+    fn checkout_uses_head_and_preserves_local_edits() -> Result<()> {
         let shell = Shell::new(false)?;
         let dir = tempfile::tempdir()?;
         let root = dir.path();

@@ -1,4 +1,4 @@
-//! The tiers of `cargo verify`, and the shares into which landings divide the slow steps.
+//! The tiers of `cargo verify`. The slow steps are split into shares, and CI (`--landing`) runs one for each commit.
 
 use std::{fmt, str::FromStr};
 
@@ -26,7 +26,7 @@ pub(crate) enum Tier {
 pub(crate) struct Share(pub(super) u8);
 
 impl Share {
-    /// The share of the commit that is checked out. So a run can be repeated.
+    /// Derives the share from the hash of `HEAD`, so that a run is reproducible.
     pub(super) fn of_head(shell: &Shell) -> Result<Self> {
         let commit = shell.head().context("--landing needs a git clone")?;
         Self::of_commit(&commit)
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commits_fall_evenly_on_the_shares() {
+    fn commits_are_distributed_evenly_over_shares() {
         let shares: Vec<Share> =
             (0..=255).map(|byte| Share::of_commit(&format!("{byte:02x}f1")).unwrap()).collect();
         for share in Share::all() {

@@ -64,18 +64,18 @@ fn abort_early_exit_or_hang_fails_only_that_test() {
     let (_, output, _) = run(&runner, &["aborts", "exits", "good"]);
     assert!(output.ends_with("tests: 1 passed, 2 failed, 0 skipped"), "{output}");
     let (passed, output, _) = run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
-    assert!(!passed && output.contains("ended after 1 s"), "{output}");
+    assert!(!passed && output.contains("killed after 1 s"), "{output}");
 }
 
 #[test]
-fn a_repeat_runs_only_the_failed_tests_unless_one_is_gone() {
+fn repeat_runs_only_failed_tests_unless_renamed() {
     let repeat = |id: &str| run(&Runner { repeat: vec![id.to_owned()], ..runner() }, &["one", "two"]).2;
     assert_eq!(repeat("fake two"), "two ");
     assert_eq!(repeat("fake renamed"), "one two ");
 }
 
 #[test]
-fn a_skip_is_named_and_fails_in_ci() {
+fn skipped_test_is_reported_and_fails_in_ci() {
     let (passed, output, _) = run(&Runner { allows_skips: true, ..runner() }, &["skips"]);
     assert!(passed && output.contains("skipped: fake skips: no ssh-keygen"), "{output}");
     let (passed, output, _) = run(&runner(), &["skips"]);
