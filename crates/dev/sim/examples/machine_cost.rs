@@ -133,7 +133,7 @@ impl Fixture {
 
     fn busy(&self, service: &ServiceName) -> Vec<(HostId, Fence)> {
         let busy = self.fleet.declaring(service);
-        busy.filter_map(|(host, here)| Some((host.clone(), here.change.as_ref()?.fence))).collect()
+        busy.filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence))).collect()
     }
 
     /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether there was any.
@@ -220,19 +220,19 @@ fn ms(time: Duration) -> String {
 }
 
 fn main() {
-    println!("| hosts | services | plan, at rest | plan, one rolls | plan, all roll | one entry | state |");
+    println!("| hosts | services | plan, idle | plan, one rollout | plan, all rollouts | one entry | state |");
     println!("|---|---|---|---|---|---|---|");
     for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {
         let mut fixture = Fixture::steady(hosts, services);
-        let rest = fixture.plan_time();
+        let idle = fixture.plan_time();
         let entry = fixture.apply_time();
         let state = serde_json::to_vec(&*fixture.fleet).unwrap().len();
         let all = fixture.services.clone();
         fixture.start_rollouts(&all[..1]);
         let one = fixture.plan_time();
         fixture.start_rollouts(&all[1..]);
-        let [rest, one, every, entry] = [rest, one, fixture.plan_time(), entry].map(ms);
+        let [idle, one, every, entry] = [idle, one, fixture.plan_time(), entry].map(ms);
         let state = state as f64 / 1e6;
-        println!("| {hosts} | {services} | {rest} ms | {one} ms | {every} ms | {entry} ms | {state:.2} MB |");
+        println!("| {hosts} | {services} | {idle} ms | {one} ms | {every} ms | {entry} ms | {state:.2} MB |");
     }
 }

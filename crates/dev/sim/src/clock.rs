@@ -2,12 +2,12 @@
 
 use model::Timestamp;
 
-use crate::At;
+use crate::SimTime;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     /// The true time at which the clock read `offset`.
-    began: At,
+    began: SimTime,
     offset: u64,
     /// Clock milliseconds per true second.
     rate: u64,
@@ -15,18 +15,18 @@ pub(crate) struct Clock {
 
 impl Clock {
     #[must_use]
-    pub(crate) const fn new(began: At, offset: u64, rate: u64) -> Self {
+    pub(crate) const fn new(began: SimTime, offset: u64, rate: u64) -> Self {
         Self { began, offset, rate }
     }
 
     #[must_use]
-    pub(crate) fn read(&self, at: At) -> Timestamp {
+    pub(crate) fn read(&self, at: SimTime) -> Timestamp {
         Timestamp(self.offset + at.saturating_sub(self.began) * self.rate / 1000)
     }
 
     /// The earliest true time at which the clock reaches `reading`.
     #[must_use]
-    pub(crate) fn when(&self, reading: Timestamp) -> At {
+    pub(crate) fn when(&self, reading: Timestamp) -> SimTime {
         self.began + (reading.0.saturating_sub(self.offset) * 1000).div_ceil(self.rate)
     }
 }

@@ -25,9 +25,9 @@ pub(crate) const MIN_SEEDS: u64 = 2000;
 
 /// Defines a function that labels each variant, and a list of all labels. The compiler checks that none is missing.
 macro_rules! labels {
-    ($(#[$doc:meta])* $vis:vis fn $word:ident($type:ty), $all:ident: $($pattern:pat $(if $guard:expr)? => $name:literal,)+) => {
+    ($(#[$doc:meta])* $vis:vis fn $label:ident($type:ty), $all:ident: $($pattern:pat $(if $guard:expr)? => $name:literal,)+) => {
         $(#[$doc])*
-        $vis fn $word(of: &$type) -> &'static str {
+        $vis fn $label(of: &$type) -> &'static str {
             match of {
                 $($pattern $(if $guard)? => $name,)+
             }
@@ -108,7 +108,7 @@ impl Coverage {
     /// One line with the count of each case, by group.
     pub(crate) fn lines(&self, all: Names) -> Vec<String> {
         let line =
-            |(group, name): (Group, &str), count: u64| format!("{:<12} {name:<34} {count}", group.word());
+            |(group, name): (Group, &str), count: u64| format!("{:<12} {name:<34} {count}", group.label());
         let known = all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name)));
         known.map(|key| line(key, self.count(key))).collect()
     }
@@ -128,8 +128,8 @@ impl Coverage {
         let unmet = known.iter().filter(|key| self.count(**key) == 0 && !excused(**key));
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
         unmet
-            .map(|(group, name)| format!("never hit: {} {name:?}", group.word()))
-            .chain(unlisted.map(|(group, name)| format!("hit but not listed: {} {name:?}", group.word())))
+            .map(|(group, name)| format!("never hit: {} {name:?}", group.label()))
+            .chain(unlisted.map(|(group, name)| format!("hit but not listed: {} {name:?}", group.label())))
             .collect()
     }
 }

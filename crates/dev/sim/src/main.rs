@@ -40,7 +40,7 @@ use self::world::{Violation, RunResult};
 pub(crate) use self::{random::Rng, coverage::Coverage, scenario::Scenario};
 
 /// True time, in milliseconds since the start. The machines only see their own clocks.
-pub(crate) type At = u64;
+pub(crate) type SimTime = u64;
 /// An index into the list of all hosts, including departed ones.
 pub(crate) type HostNo = usize;
 /// An index into the list of services.

@@ -10,7 +10,7 @@ use super::*;
 /// Plays one seed, given the arguments of `cargo xtask sim`.
 fn play(line: &str) -> RunResult {
     let arguments = Arguments::parse_from(["sim"].into_iter().chain(line.split_whitespace()));
-    play_seed(arguments.replay.expect("the arguments name a seed"), &arguments)
+    play_seed(arguments.replay.expect("missing --replay"), &arguments)
 }
 
 #[track_caller]
@@ -63,9 +63,9 @@ fn advice_keeps_its_promises() {
     assert_seeds_pass("--advice", 20);
 }
 
-/// A change of the simulator can renumber these seeds, so `model` also has a scenario for each.
+/// A change to the simulator can renumber these seeds, so `model` also has a scenario for each.
 #[test]
-fn blocked_pushes_are_no_dead_end() {
+fn advice_resolves_blocked_pushes() {
     for seed in [20_992, 511_005_541, 511_005_806, 511_009_049] {
         assert_passes(&format!("--advice --replay {seed}"));
     }
@@ -97,11 +97,11 @@ fn pushes_with_different_secrets_share_a_downtime() {
     assert_passes("--gates --replay 513000582 --items 49,50,58,59,61,65");
     let line = "--gates --replay 513001207 --items 2,3,4,9";
     let mut fleet = Fleet::default();
-    let has_cause = assert_passes(line).log.iter().any(|command| {
+    let covers_case = assert_passes(line).log.iter().any(|command| {
         fleet.apply(Revision(fleet.revision.0 + 1), command);
         has_downtime_with_different_secrets(&fleet)
     });
-    assert!(has_cause, "`{line}` no longer plays this case; find another seed");
+    assert!(covers_case, "`{line}` no longer plays this case; find another seed");
 }
 
 fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
@@ -115,7 +115,7 @@ fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
 fn listed_seeds_still_fail() {
     let lines = include_str!("../failing-seeds.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (promise, arguments) = line.split_once(": ").expect("a promise and arguments");
+        let (promise, arguments) = line.split_once(": ").expect("the line should be `PROMISE: ARGUMENTS`");
         let violation = play(arguments).violation.map(|violation| violation.promise);
         assert_eq!(violation, Some(promise), "`{arguments}` is fixed or renumbered; update failing-seeds.txt");
     }

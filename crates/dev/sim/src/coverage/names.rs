@@ -54,7 +54,7 @@ pub(crate) enum Group {
 
 impl Group {
     #[must_use]
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Command => "command",
             Self::Request => "request",

@@ -74,8 +74,8 @@ impl Search {
             self.saturate(&mut state, host);
         }
         for host in super::node::hosts_of(scenario.dead) {
-            let dies = Action { host: to_u8(host), input: Input::Terminated, crash_point: 0 };
-            state = self.successor(&state, dies).unwrap_or(state);
+            let termination = Action { host: to_u8(host), input: Input::Terminated, crash_point: 0 };
+            state = self.successor(&state, termination).unwrap_or(state);
         }
         state
     }
@@ -88,7 +88,7 @@ impl Search {
         self.before.push((0, root));
         let mut depth = 0;
         let mut stop_reason = StopReason::Exhausted;
-        while let Some((place, events, state)) = next.pop_front() {
+        while let Some((index, events, state)) = next.pop_front() {
             depth = events;
             if self.exceeds_rounds(&state) {
                 stop_reason = StopReason::Rounds;
@@ -99,7 +99,7 @@ impl Search {
                 if !self.seen.insert(fingerprint(&successor)) {
                     continue;
                 }
-                self.before.push((place, action));
+                self.before.push((index, action));
                 let at = u32::try_from(self.before.len() - 1).unwrap_or(u32::MAX);
                 if let Some(text) = self.find_violation(&successor) {
                     let path = self.path(at);
@@ -331,8 +331,8 @@ fn is_pure(transitions: &[Transition], node: NodeId) -> bool {
 fn add(messages: &mut Vec<MessageId>, message: MessageId) -> bool {
     match messages.binary_search(&message) {
         Ok(_) => false,
-        Err(place) => {
-            messages.insert(place, message);
+        Err(index) => {
+            messages.insert(index, message);
             true
         }
     }

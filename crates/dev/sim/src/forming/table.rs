@@ -215,11 +215,11 @@ impl Table {
     }
 
     fn intern_cluster(&mut self, cluster: &ClusterId) -> u32 {
-        let place = self.clusters.iter().position(|known| known == cluster).unwrap_or_else(|| {
+        let index = self.clusters.iter().position(|known| known == cluster).unwrap_or_else(|| {
             self.clusters.push(cluster.clone());
             self.clusters.len() - 1
         });
-        u32::try_from(place).unwrap_or(u32::MAX)
+        u32::try_from(index).unwrap_or(u32::MAX)
     }
 
     fn intern_message(&mut self, message: Message) -> MessageId {

@@ -21,7 +21,7 @@ pub(crate) use self::{
     sources::Sources,
 };
 use crate::{
-    At, Coverage,
+    SimTime, Coverage,
     clock::Clock,
     coverage::{EXCEPTIONS, Group, Names, labels},
 };
@@ -41,7 +41,7 @@ pub(crate) struct Gates {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Moment {
     pub(crate) term: u64,
-    pub(crate) at: At,
+    pub(crate) at: SimTime,
     /// The last entry that the leader knew.
     pub(crate) revision: Revision,
 }

@@ -1,4 +1,4 @@
-//! The requests of approvers and operators, and of pushers who try to get round a gate.
+//! The requests of approvers and operators, and of deployers who try to bypass a gate.
 
 use model::{
     Policy, Release, ServiceName,
@@ -122,25 +122,25 @@ impl Action {
         let rollout = service.next.filter(|_| rng.one_in(2)).or(service.active);
         let index = rng.index(service.rollouts.len());
         let release = service.rollouts.values().nth(index).and_then(|it| it.target.clone());
-        let gate = any_gate(&mut rng, service);
+        let gate = random_gate(&mut rng, service);
         let request = match self {
             Self::FollowHolds => return remedies(holds),
             Self::Freeze => return vec![Act::Freeze { by }],
             Self::Thaw => return vec![Act::Thaw { by }],
             Self::Approve => {
                 by.caller.take_if(|_| rng.one_in(5));
-                // A typed name must not make another person.
+                // A self-reported name must not count as a different approver.
                 by.name = seed.to_string();
                 rollout.map(|rollout| Request::Approve { rollout, gate: rng.one_in(3).then_some(gate) })
             }
             Self::Override => rollout.map(|rollout| Request::OpenGate { rollout, gate }),
             Self::Quarantine => release.map(|release| Request::Quarantine { release: release.id }),
             Self::RollbackAndQuarantine => Some(Request::RollbackAndQuarantine),
-            Self::RollBack => Some(any_rollback(&mut rng, service, &mut by)),
+            Self::RollBack => Some(random_rollback(&mut rng, service, &mut by)),
             Self::RetryJob => {
                 by.rights.is_operator = false;
-                let also = any_partners(&mut rng, service);
-                any_release(&mut rng, service).map(|release| push(release, None, also))
+                let also = random_partners(&mut rng, service);
+                random_release(&mut rng, service).map(|release| push(release, None, also))
             }
             Self::Pause => Some(Request::Pause),
             Self::Ban => {
@@ -178,29 +178,29 @@ fn push(release: Release, policy: Option<Policy>, also: Vec<ServiceName>) -> Req
 }
 
 /// A release from the history, most often one that has completed.
-fn any_release(rng: &mut Rng, service: &Service) -> Option<Release> {
+fn random_release(rng: &mut Rng, service: &Service) -> Option<Release> {
     if rng.one_in(3) {
         return service.rollouts.values().nth(rng.index(service.rollouts.len()))?.target.clone();
     }
     service.completed.get(rng.index(service.completed.len())).cloned()
 }
 
-fn any_partners(rng: &mut Rng, service: &Service) -> Vec<ServiceName> {
+fn random_partners(rng: &mut Rng, service: &Service) -> Vec<ServiceName> {
     service.database.partners.iter().filter(|_| rng.one_in(2)).cloned().collect()
 }
 
-fn any_rollback(rng: &mut Rng, service: &Service, by: &mut Operator) -> Request {
-    let also = any_partners(rng, service);
+fn random_rollback(rng: &mut Rng, service: &Service, by: &mut Operator) -> Request {
+    let also = random_partners(rng, service);
     by.rights.is_operator = !rng.one_in(4);
-    if let Some(release) = any_release(rng, service).filter(|_| rng.one_in(6)) {
+    if let Some(release) = random_release(rng, service).filter(|_| rng.one_in(6)) {
         by.reason = format!("{}{}", Operator::LEGACY_ROLLBACK_PREFIX, release.id);
         return push(release, None, also);
     }
-    let [from, to] = [(); 2].map(|()| Some(any_release(rng, service).filter(|_| rng.one_in(3))?.id));
+    let [from, to] = [(); 2].map(|()| Some(random_release(rng, service).filter(|_| rng.one_in(3))?.id));
     Request::Revert(Revert { also, from, to, quarantine: rng.one_in(5), ..Revert::default() })
 }
 
-fn any_gate(rng: &mut Rng, Service { policy, .. }: &Service) -> String {
+fn random_gate(rng: &mut Rng, Service { policy, .. }: &Service) -> String {
     let names =
         policy.gates.iter().map(|it| it.name.as_str()).chain(policy.alarms.iter().map(|it| it.name.as_str()));
     (*rng.pick(&names.chain([FREEZE]).collect::<Vec<_>>())).to_owned()

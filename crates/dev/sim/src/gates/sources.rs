@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::Moment;
-use crate::{At, Rng, clock::Clock};
+use crate::{SimTime, Rng, clock::Clock};
 
 /// The time between two readings of an alarm, in milliseconds.
 const POLL_INTERVAL: u64 = 1500;
@@ -31,19 +31,19 @@ pub(crate) struct Sources {
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) term: u64,
-    pub(super) asked: At,
-    pub(super) answered: At,
+    pub(super) asked: SimTime,
+    pub(super) answered: SimTime,
     pub(super) reading: AlarmReading,
     query: AlarmQuery,
     is_delivered: bool,
 }
 
 fn seed_of(text: &str) -> u64 {
-    text.parse().expect("a simulated source is named by its seed")
+    text.parse().expect("the source name should be a seed")
 }
 
 /// A window opens periodically. Some stay closed for longer than the staging deadline.
-pub(super) fn window_at(window: &Window, at: At) -> WindowReading {
+pub(super) fn window_at(window: &Window, at: SimTime) -> WindowReading {
     let mut rng = Rng::new(seed_of(&window.open[0]), 0);
     if rng.one_in(15) {
         return WindowReading::Unreadable { reason: "unknown zone".into() };
@@ -61,7 +61,7 @@ pub(super) fn window_at(window: &Window, at: At) -> WindowReading {
 }
 
 /// An alarm's answer, and the time that it takes in milliseconds.
-fn alarm_at(query: &AlarmQuery, at: At) -> (AlarmReading, u64) {
+fn alarm_at(query: &AlarmQuery, at: SimTime) -> (AlarmReading, u64) {
     let AlarmSource::Prometheus { url, .. } = &query.alarm.source else {
         unreachable!("no other source is drawn")
     };
@@ -86,7 +86,7 @@ impl Sources {
         sightings: &mut Sightings,
         clock: Clock,
         Moment { term, at, .. }: Moment,
-    ) -> Option<At> {
+    ) -> Option<SimTime> {
         for window in wanted_windows(fleet) {
             sightings.record_window(window, window_at(window, at), clock.read(at));
         }
@@ -94,12 +94,12 @@ impl Sources {
             .retain(|call| call.term != term || !call.is_delivered || at < call.asked + POLL_INTERVAL);
         for query in wanted_alarms(fleet) {
             if !self.calls.iter().any(|call| call.term == term && call.query == query) {
-                let (reading, takes) =
+                let (reading, latency) =
                     if self.faults_ended { (AlarmReading::Quiet, 0) } else { alarm_at(&query, at) };
                 self.calls.push(Call {
                     term,
                     asked: at,
-                    answered: at + takes,
+                    answered: at + latency,
                     reading,
                     query,
                     is_delivered: false,

@@ -9,30 +9,30 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::world::{Spot, World};
+use crate::world::{Instance, World};
 
 /// The successful backups that no program has followed yet.
 #[derive(Default)]
-pub(crate) struct Backups(BTreeMap<Spot, ReleaseId>);
+pub(crate) struct Backups(BTreeMap<Instance, ReleaseId>);
 
 impl Backups {
-    pub(crate) fn succeeded(&mut self, spot: Spot, release: &ReleaseId) {
-        self.0.insert(spot, release.clone());
+    pub(crate) fn succeeded(&mut self, instance: Instance, release: &ReleaseId) {
+        self.0.insert(instance, release.clone());
     }
 
-    pub(crate) fn starts(&mut self, world: &World, spot: Spot, release: &Release, task: Task) -> Verdict {
-        let has_backup = self.0.remove(&spot).as_ref() == Some(&release.id);
-        if !has_backup && !task.is_backup() && world.scenario.backs_up(spot.host, spot.service) {
-            return Err(("backup", format!("{spot} starts {task} of {} without a backup", release.id)));
+    pub(crate) fn check_start(&mut self, world: &World, instance: Instance, release: &Release, task: Task) -> Verdict {
+        let has_backup = self.0.remove(&instance).as_ref() == Some(&release.id);
+        if !has_backup && !task.is_backup() && world.scenario.backs_up(instance.host, instance.service) {
+            return Err(("backup", format!("{instance} starts {task} of {} without a backup", release.id)));
         }
         Ok(())
     }
 }
 
-pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
     let backs_up = |host: &HostId, name: &ServiceName| {
         world
-            .number(host)
+            .host_number(host)
             .zip(world.service_number(name))
             .is_some_and(|(host, service)| world.scenario.backs_up(host, service))
     };
@@ -40,7 +40,7 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
         let mut sharing = service.database.partners.iter().chain([name]);
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
             && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
-            && sharing.any(|name| applied.after.declaring(name).any(|(_, here)| here.declaration.backs_up))
+            && sharing.any(|name| applied.after.declaring(name).any(|(_, host_service)| host_service.declaration.backs_up))
         {
             return Err((
                 "backup",

@@ -1,6 +1,6 @@
 //! `instances_at_once`: a change keeps no more instances of a host out of service than that, in either direction, and
 //! ends with all of them on one release. A rollback takes no further batch while an instance that it has restored is
-//! down. P4 checks the order of the steps for each instance.
+//! down. `p04_order` checks the order of the steps for each instance.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use model::{
 
 use super::Verdict;
 use crate::{
-    At, HostNo, ServiceNo,
+    SimTime, HostNo, ServiceNo,
     coverage::Exception,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 /// The time that an agent gets to learn of a process's exit, in milliseconds.
@@ -22,52 +22,52 @@ const EXIT_NOTICE_MS: u64 = 1_000;
 #[derive(Default)]
 pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
-    out: BTreeMap<Spot, Fence>,
+    out: BTreeMap<Instance, Fence>,
     /// Hosts whose instances may change together, until the change ends or, between changes, an instance serves again.
     exempt: BTreeSet<(HostNo, ServiceNo)>,
     /// The instances without a process, and since when.
-    down: BTreeMap<Spot, At>,
+    down: BTreeMap<Instance, SimTime>,
     /// The pending instances of each rollback, as last stored.
     pending: BTreeMap<(HostNo, ServiceNo), Instances>,
 }
 
 impl Batches {
     /// A process, a target or the ledger has changed.
-    pub(crate) fn update(&mut self, world: &World, spot: Spot) {
-        if world.is_spot_in_service(spot) {
-            self.out.remove(&spot);
+    pub(crate) fn update(&mut self, world: &World, instance: Instance) {
+        if world.is_instance_in_service(instance) {
+            self.out.remove(&instance);
         }
-        let change = world.ledger(spot).change.as_ref();
+        let change = world.ledger(instance).change.as_ref();
         let stops_all = change.is_some_and(|it| it.park || it.goal.is_none() || it.from.is_none());
-        let all_down = world.instances(spot).all(|one| world.keeper(one).process().is_none());
+        let all_down = world.instances(instance).all(|sibling| world.keeper(sibling).process().is_none());
         if stops_all || all_down {
-            self.exempt.insert((spot.host, spot.service));
-        } else if change.is_none() && world.instances(spot).any(|one| world.is_spot_in_service(one)) {
-            self.exempt.remove(&(spot.host, spot.service));
+            self.exempt.insert((instance.host, instance.service));
+        } else if change.is_none() && world.instances(instance).any(|sibling| world.is_instance_in_service(sibling)) {
+            self.exempt.remove(&(instance.host, instance.service));
         }
-        if world.keeper(spot).process().is_some() {
-            self.down.remove(&spot);
+        if world.keeper(instance).process().is_some() {
+            self.down.remove(&instance);
         } else {
-            self.down.entry(spot).or_insert(world.at);
+            self.down.entry(instance).or_insert(world.at);
         }
     }
 
     /// The balancer reports an instance in service. One that is joining counts as back even if the answer predates its
     /// drain: the guide states that limit.
-    pub(crate) fn found_in_service(&mut self, world: &World, spot: Spot) {
-        let Some(change) = &world.ledger(spot).change else { return };
-        let rejoins = world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
-        let predates_drain = world.at < world.target(spot).left + world.balancers[spot.service].stale;
+    pub(crate) fn found_in_service(&mut self, world: &World, instance: Instance) {
+        let Some(change) = &world.ledger(instance).change else { return };
+        let rejoins = world.keeper(instance).process().is_some_and(|process| process.fence != change.fence);
+        let predates_drain = world.at < world.target(instance).left + world.balancers[instance.service].stale;
         if change.phase.step() == Some(Step::Joining)
-            && self.out.contains_key(&spot)
+            && self.out.contains_key(&instance)
             && (rejoins || world.excuses(Exception::StaleBalancer, predates_drain))
         {
-            self.out.remove(&spot);
+            self.out.remove(&instance);
         }
     }
 
     /// A host has stored its ledger.
-    pub(crate) fn stored(&mut self, world: &World, front: Spot) -> Verdict {
+    pub(crate) fn on_ledger_stored(&mut self, world: &World, front: Instance) -> Verdict {
         self.update(world, front);
         let key = (front.host, front.service);
         let before = self.pending.remove(&key).unwrap_or_default();
@@ -76,44 +76,44 @@ impl Batches {
         self.pending.insert(key, batches.pending.clone());
         let mut dead = None;
         let mut takes_one = false;
-        for (number, one) in (0..).zip(world.instances(front)) {
+        for (number, sibling) in (0..).zip(world.instances(front)) {
             if batches.current.contains(&number) {
-                takes_one |= before.contains(&number) && world.is_spot_in_service(one);
+                takes_one |= before.contains(&number) && world.is_instance_in_service(sibling);
             } else if !batches.pending.contains(&number) {
-                dead = dead.or(self.down.get(&one).filter(|since| *since + EXIT_NOTICE_MS < world.at).map(|_| one));
+                dead = dead.or(self.down.get(&sibling).filter(|since| *since + EXIT_NOTICE_MS < world.at).map(|_| sibling));
             }
         }
         match dead.filter(|_| takes_one) {
-            Some(one) => Err(("batches", format!("the rollback takes another batch while {one} is down"))),
+            Some(sibling) => Err(("batches", format!("the rollback takes another batch while {sibling} is down"))),
             None => Ok(()),
         }
     }
 
     /// An instance is about to be deregistered or stopped.
-    pub(crate) fn disturbs(&mut self, world: &World, spot: Spot) -> Verdict {
-        self.update(world, spot);
-        let limit = world.scenario.service(spot.service).instances_at_once;
-        let (Some(limit), Some(change)) = (limit, &world.ledger(spot).change) else { return Ok(()) };
-        if self.exempt.contains(&(spot.host, spot.service)) || !world.is_spot_in_service(spot) {
+    pub(crate) fn check_disruption(&mut self, world: &World, instance: Instance) -> Verdict {
+        self.update(world, instance);
+        let limit = world.scenario.service(instance.service).instances_at_once;
+        let (Some(limit), Some(change)) = (limit, &world.ledger(instance).change) else { return Ok(()) };
+        if self.exempt.contains(&(instance.host, instance.service)) || !world.is_instance_in_service(instance) {
             return Ok(());
         }
-        self.out.insert(spot, change.fence);
-        let out = world.instances(spot).filter(|one| self.out.get(one) == Some(&change.fence)).count();
+        self.out.insert(instance, change.fence);
+        let out = world.instances(instance).filter(|sibling| self.out.get(sibling) == Some(&change.fence)).count();
         if out > limit as usize {
             return Err((
                 "batches",
-                format!("taking {spot} out leaves {out} instances out; the limit is {limit}"),
+                format!("taking {instance} out leaves {out} instances out; the limit is {limit}"),
             ));
         }
         Ok(())
     }
 
     /// A change has ended.
-    pub(crate) fn ends(&mut self, world: &World, front: Spot) -> Verdict {
+    pub(crate) fn check_change_end(&mut self, world: &World, front: Instance) -> Verdict {
         self.exempt.remove(&(front.host, front.service));
         self.update(world, front);
         let releases: BTreeSet<_> =
-            world.instances(front).filter_map(|one| Some(&world.keeper(one).process()?.release)).collect();
+            world.instances(front).filter_map(|sibling| Some(&world.keeper(sibling).process()?.release)).collect();
         if releases.len() > 1 {
             return Err((
                 "batches",

@@ -15,7 +15,7 @@ use model::{
 use super::{Applied, Verdict};
 use crate::{
     ServiceNo,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 #[derive(Default)]
@@ -35,7 +35,7 @@ struct Down {
     has_started: bool,
 }
 
-/// Whether this is a grant to stop for a downtime: the only one that is exempt from P1.
+/// Whether this is a grant to stop for a downtime: the only one that is exempt from promise P1 (capacity).
 pub(super) fn is_stop(service: &Service, change: &Change) -> bool {
     change.purpose == Purpose::Converge
         && change.to.is_none()
@@ -72,7 +72,7 @@ impl Downtime {
         }
     }
 
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         let services = &applied.after.services;
         if let (Act::Ask { service, .. }, Some(request), Reply::Accepted(id)) =
             (applied.act, applied.request(), applied.reply)
@@ -120,8 +120,8 @@ impl Downtime {
                     },
                 );
             }
-            let hosts = || applied.after.declaring(name).map(|(_, here)| here);
-            if !hosts().filter_map(|here| applied.new_change(here)).any(|change| is_stop(service, change)) {
+            let hosts = || applied.after.declaring(name).map(|(_, host_service)| host_service);
+            if !hosts().filter_map(|host_service| applied.new_change(host_service)).any(|change| is_stop(service, change)) {
                 continue;
             }
             let is_first =
@@ -129,10 +129,10 @@ impl Downtime {
             if asked.is_none_or(|has_flag| is_first && !has_flag && has_migrated(service, &target.id)) {
                 return Err(("P1", format!("{} stops {name} without need", active.id)));
             }
-            let is_silent = |here: &HostService| {
-                here.availability == Availability::Unknown
-                    && here.current.is_some()
-                    && here.change.as_ref().is_none_or(|it| it.phase != PhaseKind::Parked)
+            let is_silent = |host_service: &HostService| {
+                host_service.availability == Availability::Unknown
+                    && host_service.current.is_some()
+                    && host_service.change.as_ref().is_none_or(|it| it.phase != PhaseKind::Parked)
             };
             if is_first && hosts().any(is_silent) {
                 return Err((
@@ -144,7 +144,7 @@ impl Downtime {
         Ok(())
     }
 
-    pub(crate) fn task_starts(&mut self, fence: Fence) {
+    pub(crate) fn on_task_start(&mut self, fence: Fence) {
         for (service, down) in self.down.iter_mut().filter(|(_, down)| down.fence == fence) {
             down.has_started = true;
             if !down.has_schema {
@@ -153,14 +153,14 @@ impl Downtime {
         }
     }
 
-    pub(crate) fn runs(&self, world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
-        if let Some(down) = self.down.get(&spot.service).filter(|down| down.has_started) {
+    pub(crate) fn check_running(&self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
+        if let Some(down) = self.down.get(&instance.service).filter(|down| down.has_started) {
             return Err((
                 "downtime",
-                format!("{spot} runs {release} during the migration of {}", down.rollout),
+                format!("{instance} runs {release} during the migration of {}", down.rollout),
             ));
         }
-        let Some((since, service)) = self.unchecked.get(&spot.service).zip(world.known(spot.service)) else {
+        let Some((since, service)) = self.unchecked.get(&instance.service).zip(world.service_record(instance.service)) else {
             return Ok(());
         };
         let is_wanted = service.rollouts.range(*since..).any(|(_, it)| {
@@ -172,7 +172,7 @@ impl Downtime {
         if is_wanted {
             Ok(())
         } else {
-            Err(("downtime", format!("{spot} returns to {release} by itself after the migration of {since}")))
+            Err(("downtime", format!("{instance} returns to {release} by itself after the migration of {since}")))
         }
     }
 }

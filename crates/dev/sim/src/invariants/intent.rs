@@ -19,7 +19,7 @@ pub(crate) struct Intent {
 }
 
 impl Intent {
-    pub(crate) fn applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>) -> Verdict {
         let Applied { before, after, act, .. } = applied;
         let events = after.events.iter().rev().take_while(|event| event.revision == after.revision);
         let mut began = events.filter(|event| matches!(event.kind, EventKind::RolloutBegan { .. }));

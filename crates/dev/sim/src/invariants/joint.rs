@@ -5,19 +5,19 @@ use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 use super::{Applied, Verdict, soaks::is_urgent};
 use crate::{coverage::Exception, world::World};
 
-pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, .. } = applied;
 
     for (name, service) in &after.services {
         for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
             let id = rollout.id;
-            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is no
+            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is not a
             // duplicate.
             let is_deferred = || {
                 service.rollouts.keys().any(|new| new.0 == after.revision.0)
                     || before.services == after.services
             };
-            let mut grants = after.declaring(name).filter_map(|(_, here)| applied.new_change(here));
+            let mut grants = after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
             let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
                 must_have_rolled &= other != name;

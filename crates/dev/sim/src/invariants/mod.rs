@@ -39,7 +39,7 @@ use model::{
 use crate::{
     HostNo, Scenario, ServiceNo,
     coverage::Exception,
-    world::{Leader, Spot, World, jobs::JobProcess},
+    world::{Leader, Instance, World, jobs::JobProcess},
 };
 
 /// The result of a check. An error has the violated promise and a description.
@@ -101,8 +101,8 @@ impl Applied<'_> {
     }
 
     /// The change that this entry has granted.
-    pub(crate) fn new_change<'a>(&self, here: &'a HostService) -> Option<&'a Change> {
-        here.change.as_ref().filter(|change| change.fence.revision == self.after.revision)
+    pub(crate) fn new_change<'a>(&self, host_service: &'a HostService) -> Option<&'a Change> {
+        host_service.change.as_ref().filter(|change| change.fence.revision == self.after.revision)
     }
 }
 
@@ -149,55 +149,55 @@ impl Invariants {
     }
 
     /// A log entry was applied.
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
-        self.overridden.applied(world, applied);
-        self.soaks.applied(world, applied);
-        self.outages.applied(applied, &self.downtime);
-        self.capacity.applied(world, &self.outages, applied)?;
-        self.migrate_once.applied(world, applied)?;
-        p05_evidence::applied(world, &self.outages, applied)?;
-        self.failed.applied(world, applied)?;
-        p07_joiners::applied(world, applied)?;
-        p09_staged_first::applied(world, applied)?;
-        self.waits.applied(world, applied)?;
-        self.acknowledged.applied(applied)?;
-        self.intent.applied(applied)?;
-        self.jobs.applied(world, applied)?;
-        recorded::applied(applied)?;
-        rollbacks::applied(applied, |rollback| {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+        self.overridden.on_entry(world, applied);
+        self.soaks.on_entry(world, applied);
+        self.outages.on_entry(applied, &self.downtime);
+        self.capacity.on_entry(world, &self.outages, applied)?;
+        self.migrate_once.on_entry(world, applied)?;
+        p05_evidence::on_entry(world, &self.outages, applied)?;
+        self.failed.on_entry(world, applied)?;
+        p07_joiners::on_entry(world, applied)?;
+        p09_staged_first::on_entry(world, applied)?;
+        self.waits.on_entry(world, applied)?;
+        self.acknowledged.on_entry(applied)?;
+        self.intent.on_entry(applied)?;
+        self.jobs.on_entry(world, applied)?;
+        recorded::on_entry(applied)?;
+        rollbacks::on_entry(applied, |rollback| {
             world.excuses(Exception::RestoredRollback, applied.outdates(world, rollback))
         })?;
         if world.scenario.database.is_some() {
-            self.floor.applied(world, applied);
+            self.floor.on_entry(world, applied);
             self.downtime.inherit_on_retry(applied);
-            self.downtime.applied(world, applied)?;
-            backup::applied(world, applied)?;
-            joint::applied(world, applied)?;
+            self.downtime.on_entry(world, applied)?;
+            backup::on_entry(world, applied)?;
+            joint::on_entry(world, applied)?;
         }
-        p12_caller::applied(world, &self.overridden, applied)
+        p12_caller::on_entry(world, &self.overridden, applied)
     }
 
     /// A host leaves or joins the balancer.
-    pub(crate) fn balances(&mut self, world: &World, spot: Spot, join: bool) -> Verdict {
+    pub(crate) fn check_balancer_call(&mut self, world: &World, instance: Instance, join: bool) -> Verdict {
         if join {
-            return p04_order::joins(world, spot);
+            return p04_order::check_join(world, instance);
         }
-        p13_no_gap::leaves(world, &self.overridden, spot)?;
-        self.batches.disturbs(world, spot)?;
-        self.capacity.disturbs(world, &self.overridden, spot)
+        p13_no_gap::check_leave(world, &self.overridden, instance)?;
+        self.batches.check_disruption(world, instance)?;
+        self.capacity.check_disruption(world, &self.overridden, instance)
     }
 
     /// A process is about to be stopped.
-    pub(crate) fn stops(&mut self, world: &World, spot: Spot) -> Verdict {
-        p08_outlives::stops(world, spot)?;
-        p04_order::stops(world, spot)?;
-        p13_no_gap::stops(world, spot)?;
-        self.batches.disturbs(world, spot)?;
-        self.capacity.disturbs(world, &self.overridden, spot)
+    pub(crate) fn check_stop(&mut self, world: &World, instance: Instance) -> Verdict {
+        p08_outlives::check_stop(world, instance)?;
+        p04_order::check_stop(world, instance)?;
+        p13_no_gap::check_stop(world, instance)?;
+        self.batches.check_disruption(world, instance)?;
+        self.capacity.check_disruption(world, &self.overridden, instance)
     }
 
     /// A process is about to be started.
-    pub(crate) fn starts(
+    pub(crate) fn check_start(
         &mut self,
         world: &World,
         host: HostNo,
@@ -205,49 +205,49 @@ impl Invariants {
         release: &Release,
         fence: Fence,
     ) -> Verdict {
-        p03_gate::starts(world, &self.migrate_once, host, service, release)?;
-        self.secrets.starts(world, (host, service), release, fence)?;
-        self.failed.starts(world, host, service, release, fence)
+        p03_gate::check_start(world, &self.migrate_once, host, service, release)?;
+        self.secrets.check_start(world, (host, service), release, fence)?;
+        self.failed.check_start(world, host, service, release, fence)
     }
 
     /// A keeper is about to start a process, on request or by itself.
-    pub(crate) fn spawns(&mut self, world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
-        if self.overridden.was_hidden(spot) {
+    pub(crate) fn check_spawn(&mut self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
+        if self.overridden.was_hidden(instance) {
             return Ok(());
         }
-        p21_safe_advice::runs(world, spot, release)?;
-        self.floor.runs(world, spot, release)?;
-        self.downtime.runs(world, spot, release)
+        p21_safe_advice::check_running(world, instance, release)?;
+        self.floor.check_running(world, instance, release)?;
+        self.downtime.check_running(world, instance, release)
     }
 
     /// A program is about to be started under the migration lock.
-    pub(crate) fn migrates(
+    pub(crate) fn check_task_start(
         &mut self,
         world: &World,
-        spot: Spot,
+        instance: Instance,
         release: &Release,
         fence: Fence,
         task: Task,
     ) -> Verdict {
-        self.migrate_once.starts(world, spot, release, fence, task)?;
-        p23_secrets::check_present(world, spot.host, spot.service, release)?;
-        self.backups.starts(world, spot, release, task)?;
-        self.floor.task_starts(release, fence, task);
-        self.downtime.task_starts(fence);
+        self.migrate_once.check_start(world, instance, release, fence, task)?;
+        p23_secrets::check_present(world, instance.host, instance.service, release)?;
+        self.backups.check_start(world, instance, release, task)?;
+        self.floor.on_task_start(release, fence, task);
+        self.downtime.on_task_start(fence);
         for job in
-            world.running_jobs().filter(|job| world.scenario.sharing(spot.service).contains(&job.service))
+            world.running_jobs().filter(|job| world.scenario.sharing(instance.service).contains(&job.service))
         {
-            self.jobs.runs(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
+            self.jobs.check_running(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
         }
-        let mut processes = world.scenario.sharing(spot.service).flat_map(|service| world.processes(service));
-        processes.try_for_each(|(spot, release)| self.spawns(world, spot, release))
+        let mut processes = world.scenario.sharing(instance.service).flat_map(|service| world.processes(service));
+        processes.try_for_each(|(instance, release)| self.check_spawn(world, instance, release))
     }
 
     /// Such a program has really succeeded.
-    pub(crate) fn task_succeeded(&mut self, world: &World, spot: Spot, release: &ReleaseId, task: Task) {
+    pub(crate) fn task_succeeded(&mut self, world: &World, instance: Instance, release: &ReleaseId, task: Task) {
         match task {
-            Task::Migrate => self.migrate_once.succeeded(world, spot, release),
-            Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(spot, release),
+            Task::Migrate => self.migrate_once.succeeded(world, instance, release),
+            Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(instance, release),
             Task::Contract => (),
         }
     }
@@ -255,35 +255,35 @@ impl Invariants {
     /// A job's process is about to start.
     pub(crate) fn job_starts(&self, world: &World, process: &JobProcess) -> Verdict {
         p23_secrets::check_present(world, process.host, process.service, &process.run.release)?;
-        self.jobs.starts(world, process)?;
-        self.jobs.runs(world, (&self.floor, &self.downtime), process, None)
+        self.jobs.check_start(world, process)?;
+        self.jobs.check_running(world, (&self.floor, &self.downtime), process, None)
     }
 
     /// A host has just stored the end of a change.
-    pub(crate) fn ends(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
+    pub(crate) fn check_change_end(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
         let front = world.front(host, service);
         world
             .instances(front)
-            .try_for_each(|spot| p04_order::ends(world, spot, fence, &self.overridden, &self.soaks))?;
-        self.batches.ends(world, front)?;
-        self.secrets.ends(world, host, service)?;
-        p13_no_gap::ends(world, front, fence)
+            .try_for_each(|instance| p04_order::check_change_end(world, instance, fence, &self.overridden, &self.soaks))?;
+        self.batches.check_change_end(world, front)?;
+        self.secrets.check_change_end(world, host, service)?;
+        p13_no_gap::check_change_end(world, front, fence)
     }
 
     /// A leader has planned.
-    pub(crate) fn planned(&mut self, world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
-        p24_jobs::planned(leader, fleet)?;
-        p10_reasons::planned(world, leader, fleet)
+    pub(crate) fn check_plan(&mut self, world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
+        p24_jobs::check_plan(leader, fleet)?;
+        p10_reasons::check_plan(world, leader, fleet)
     }
 
     /// A host was booted a while ago.
-    pub(crate) fn serves_again(&mut self, world: &World, host: HostNo) -> Verdict {
-        p08_outlives::serves_again(world, host)
+    pub(crate) fn check_serving_after_boot(&mut self, world: &World, host: HostNo) -> Verdict {
+        p08_outlives::check_serving_after_boot(world, host)
     }
 
     /// The run has settled.
-    pub(crate) fn settled(&mut self, world: &World) -> Verdict {
-        p13_no_gap::settled(world)?;
-        p11_acknowledged::settled(world)
+    pub(crate) fn check_settled(&mut self, world: &World) -> Verdict {
+        p13_no_gap::check_settled(world)?;
+        p11_acknowledged::check_settled(world)
     }
 }

@@ -1,4 +1,4 @@
-//! The stops and downtimes that people have asked for, which are the causes of exceptions to P1 and P5.
+//! Tracks requested stops and downtimes, which allow exceptions to promises P1 (capacity) and P5 (locks).
 //!
 //! Each cause applies to one service, and ends with its stop or rollout.
 
@@ -24,7 +24,7 @@ pub(crate) struct Outages {
 }
 
 impl Outages {
-    pub(crate) fn applied(&mut self, applied: &Applied<'_>, downtime: &Downtime) {
+    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>, downtime: &Downtime) {
         self.follow_downtimes(applied, downtime);
         self.follow_programs(applied);
         self.follow_requests(applied);

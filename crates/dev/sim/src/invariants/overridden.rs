@@ -11,7 +11,7 @@ use model::{
 use super::Applied;
 use crate::{
     HostNo, ServiceNo,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 #[derive(Default)]
@@ -30,12 +30,12 @@ impl Overridden {
         self.hosts.contains(&(service, host))
     }
 
-    pub(crate) fn was_broken(&self, spot: Spot) -> bool {
-        self.broken.contains(&(spot.service, spot.host))
+    pub(crate) fn was_broken(&self, instance: Instance) -> bool {
+        self.broken.contains(&(instance.service, instance.host))
     }
 
-    pub(crate) fn was_hidden(&self, spot: Spot) -> bool {
-        self.hidden.contains(&(spot.service, spot.host))
+    pub(crate) fn was_hidden(&self, instance: Instance) -> bool {
+        self.hidden.contains(&(instance.service, instance.host))
     }
 
     /// Whether an operator has released it from quarantine.
@@ -43,14 +43,14 @@ impl Overridden {
         self.released.contains(&(service, release.clone()))
     }
 
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
         if world.services.iter().any(|name| applied.new_lock(name).is_some()) {
             self.hidden.extend(
                 self.hosts.iter().filter(|(service, host)| !is_known(world, applied, *service, *host)),
             );
         }
         if let Some((service, host)) = broken(applied)
-            && let (Some(service), Some(host)) = (world.service_number(service), world.number(host))
+            && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
         {
             self.hosts.insert((service, host));
             self.broken.insert((service, host));
@@ -63,7 +63,7 @@ impl Overridden {
             self.released.extend(services.map(|(service, _)| (service, release.clone())));
         }
         if let Act::Report { service, host, .. } = applied.act
-            && let (Some(service), Some(host)) = (world.service_number(service), world.number(host))
+            && let (Some(service), Some(host)) = (world.service_number(service), world.host_number(host))
             && self.contains(service, host)
             && is_known(world, applied, service, host)
         {

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     HostNo, ServiceNo,
     coverage::Exception,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 pub(crate) struct Capacity {
@@ -48,7 +48,7 @@ impl Capacity {
         }
     }
 
-    pub(crate) fn applied(&mut self, world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
         for (name, service) in &applied.after.services {
             if let Some(number) = world.service_number(name) {
                 self.follow_policy(applied.after, name, number);
@@ -60,7 +60,7 @@ impl Capacity {
                 if !outages.is_stopped(name) {
                     return Err(("P1", format!("{name} is stopped without a request")));
                 }
-                let changes = applied.after.declaring(name).filter_map(|(_, here)| here.change.as_ref());
+                let changes = applied.after.declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
                     .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
@@ -68,7 +68,7 @@ impl Capacity {
                 continue;
             }
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
-            let granted = applied.after.declaring(name).filter_map(|(_, here)| applied.new_change(here));
+            let granted = applied.after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
             let stops = granted.filter(|change| has_downtime && is_stop(service, change));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
             check_records(world, outages, applied.before, applied.after, name, service)
@@ -81,7 +81,7 @@ impl Capacity {
     /// disrupts anything.
     fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceNo) {
         let limit = limit(fleet, name);
-        let mut changes = fleet.declaring(name).filter_map(|(_, here)| here.change.as_ref());
+        let mut changes = fleet.declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
         let is_quiet = self.taken[number].is_empty() && !has_begun;
         self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
@@ -89,23 +89,23 @@ impl Capacity {
 
     fn note_together(&mut self, world: &World, applied: &Applied<'_>, service: ServiceNo) -> Verdict {
         let name = &world.services[service];
-        for (host, here) in applied.after.declaring(name) {
-            let Some(change) = applied.new_change(here).filter(|change| change.pace.together) else {
+        for (host, host_service) in applied.after.declaring(name) {
+            let Some(change) = applied.new_change(host_service).filter(|change| change.pace.together) else {
                 continue;
             };
             if change.order.replaces() || !is_past_canary(&applied.after.services[name], change) {
                 return Err(("P1", format!("{host} gets a grant without budget, but must take a slot")));
             }
-            self.together.extend(world.number(host).map(|host| (service, host, change.fence)));
+            self.together.extend(world.host_number(host).map(|host| (service, host, change.fence)));
         }
         Ok(())
     }
 
     fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceNo) {
-        for (host, here) in fleet.declaring(&world.services[service]) {
-            if here.excluded.is_some()
-                && let Some(change) = here.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
-                && let Some(host) = world.number(host)
+        for (host, host_service) in fleet.declaring(&world.services[service]) {
+            if host_service.excluded.is_some()
+                && let Some(change) = host_service.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
+                && let Some(host) = world.host_number(host)
             {
                 self.excluded.insert((service, host, change.fence));
                 self.taken[service].remove(&host);
@@ -115,29 +115,29 @@ impl Capacity {
 
     fn note_known_out(&mut self, world: &World, applied: &Applied<'_>, name: &ServiceName) {
         let Some(service) = world.service_number(name) else { return };
-        for (host, here) in applied.after.declaring(name) {
+        for (host, host_service) in applied.after.declaring(name) {
             let previous = applied.before.hosts.get(host).and_then(|record| record.services.get(name));
-            let (Some(host), Some(previous)) = (world.number(host), previous) else { continue };
-            let phase = |here: &HostService| here.change.as_ref().map(|change| change.phase);
-            if phase(here) == phase(previous) {
+            let (Some(host), Some(previous)) = (world.host_number(host), previous) else { continue };
+            let phase = |host_service: &HostService| host_service.change.as_ref().map(|change| change.phase);
+            if phase(host_service) == phase(previous) {
                 continue;
             }
             if phase(previous) == Some(PhaseKind::Granted) && previous.availability == Availability::Out {
                 self.known_out.insert((service, host));
-            } else if phase(here).is_none() {
+            } else if phase(host_service).is_none() {
                 self.known_out.remove(&(service, host));
             }
         }
     }
 
     /// A host is taken out, or its process is stopped.
-    pub(crate) fn disturbs(&mut self, world: &World, overridden: &Overridden, spot: Spot) -> Verdict {
-        let Spot { host, service, .. } = spot;
+    pub(crate) fn check_disruption(&mut self, world: &World, overridden: &Overridden, instance: Instance) -> Verdict {
+        let Instance { host, service, .. } = instance;
         let counts = |host: HostNo| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
             record
                 .and_then(|record| record.services.get(&world.services[service]))
-                .is_some_and(|here| is_counted(here))
+                .is_some_and(|host_service| is_counted(host_service))
         };
         let change =
             |host: HostNo| world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence);
@@ -151,8 +151,8 @@ impl Capacity {
         {
             return Ok(());
         }
-        // P13 checks that an overlap keeps the host in service. If the host stops first instead, it needs budget.
-        let overlaps = world.ledger(spot).change.as_ref().is_some_and(|change| !change.order.replaces());
+        // `p13_no_gap` checks that an overlap keeps the host in service. A host that stops first needs budget.
+        let overlaps = world.ledger(instance).change.as_ref().is_some_and(|change| !change.order.replaces());
         if overlaps && self.together.contains(&(service, host, fence)) {
             return Ok(());
         }
@@ -180,20 +180,20 @@ impl Capacity {
 }
 
 /// Whether the host counts toward capacity. Like `is_out`, this restates the promise independently of `model`.
-fn is_counted(here: &HostService) -> bool {
-    here.counted && here.excluded.is_none()
+fn is_counted(host_service: &HostService) -> bool {
+    host_service.counted && host_service.excluded.is_none()
 }
 
 /// A percentage is rounded down, but allows one host.
 fn limit(fleet: &Fleet, name: &ServiceName) -> u32 {
     let policy = &fleet.services[name].policy;
     let Some(percent) = policy.max_unavailable_percent else { return policy.max_unavailable.get() };
-    let hosts: u32 = fleet.declaring(name).map(|(_, here)| u32::from(is_counted(here))).sum();
+    let hosts: u32 = fleet.declaring(name).map(|(_, host_service)| u32::from(is_counted(host_service))).sum();
     (hosts * percent / 100).max(1)
 }
 
-fn is_out(here: &HostService) -> bool {
-    here.availability != Availability::In || here.change.is_some()
+fn is_out(host_service: &HostService) -> bool {
+    host_service.availability != Availability::In || host_service.change.is_some()
 }
 
 fn check_stopped(
@@ -203,8 +203,8 @@ fn check_stopped(
     name: &ServiceName,
     service: &Service,
 ) -> Result<(), String> {
-    let starts = |here: &HostService| {
-        here.change
+    let starts = |host_service: &HostService| {
+        host_service.change
             .as_ref()
             .is_some_and(|change| change.phase == PhaseKind::Granted && change.purpose != Purpose::Park)
     };
@@ -216,7 +216,7 @@ fn check_stopped(
         .active()
         .filter(|active| !world.excuses(Exception::Suspended, outages.is_suspended(active)))
         .map(|active| active.id);
-    match (active, fleet.declaring(name).find(|(_, here)| starts(here))) {
+    match (active, fleet.declaring(name).find(|(_, host_service)| starts(host_service))) {
         (Some(rollout), _) => Err(format!("{rollout} is under way, and {name} is stopped")),
         (None, Some((host, _))) => Err(format!("{host} may start {name}, which is stopped")),
         (None, None) => Ok(()),
@@ -231,30 +231,30 @@ fn check_records(
     name: &ServiceName,
     service: &Service,
 ) -> Result<(), String> {
-    for (host, here) in after.declaring(name) {
+    for (host, host_service) in after.declaring(name) {
         let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
         let change = previous.and_then(|previous| previous.change.as_ref());
         let availability = previous.map_or(Availability::Out, |previous| previous.availability);
-        if here.change.as_ref().is_some_and(|change| {
+        if host_service.change.as_ref().is_some_and(|change| {
             is_stop(service, change) || (change.pace.together && !change.order.replaces())
         }) {
             continue;
         }
-        if let Some(granted) = &here.change
+        if let Some(granted) = &host_service.change
             && change.map(|change| change.fence) != Some(granted.fence)
         {
-            // A takeover adds no slot, and takes no further host out. P5 checks that the host was really stuck.
+            // A takeover adds no slot, and takes no further host out. `p05_evidence` checks that the host was stuck.
             if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
-                check_budget(after, name, here, availability, host.as_str())?;
-                check_slots(world, outages, after, name, here, granted.purpose, host.as_str())?;
+                check_budget(after, name, host_service, availability, host.as_str())?;
+                check_slots(world, outages, after, name, host_service, granted.purpose, host.as_str())?;
             }
         }
-        let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
+        let begun = host_service.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
-            check_budget(after, name, here, availability, host.as_str())?;
+            check_budget(after, name, host_service, availability, host.as_str())?;
         }
-        let has_no_release = here.current.is_none() && service.last_completed().is_none();
-        if previous.is_some_and(|previous| previous.counted) && !here.counted && !has_no_release {
+        let has_no_release = host_service.current.is_none() && service.last_completed().is_none();
+        if previous.is_some_and(|previous| previous.counted) && !host_service.counted && !has_no_release {
             return Err(format!("{host} no longer counts"));
         }
     }
@@ -265,13 +265,13 @@ fn check_records(
 fn check_budget(
     fleet: &Fleet,
     name: &ServiceName,
-    here: &HostService,
+    host_service: &HostService,
     availability: Availability,
     host: &str,
 ) -> Result<(), String> {
-    let out = fleet.declaring(name).filter(|(_, here)| is_counted(here) && is_out(here)).count();
+    let out = fleet.declaring(name).filter(|(_, host_service)| is_counted(host_service) && is_out(host_service)).count();
     let limit = limit(fleet, name) as usize;
-    if is_counted(here) && availability != Availability::Out && out > limit {
+    if is_counted(host_service) && availability != Availability::Out && out > limit {
         return Err(format!("{host} may begin, which leaves {out} hosts out; the limit is {limit}"));
     }
     Ok(())
@@ -282,7 +282,7 @@ fn check_slots(
     outages: &Outages,
     fleet: &Fleet,
     name: &ServiceName,
-    here: &HostService,
+    host_service: &HostService,
     purpose: Purpose,
     host: &str,
 ) -> Result<(), String> {
@@ -290,7 +290,7 @@ fn check_slots(
     // After a downtime, hosts that are out anyway start together.
     let mut recent =
         service.active().into_iter().chain(service.rollouts.values().next_back().map(AsRef::as_ref));
-    let was_stopped = (here.availability == Availability::Out || here.current.is_none())
+    let was_stopped = (host_service.availability == Availability::Out || host_service.current.is_none())
         && recent.any(|it| (it.downtime.requested || it.downtime.stopped) && outages.has_downtime(it));
     let policy = &service.policy;
     let is_rollback = service.active().is_some_and(|active| {
@@ -298,8 +298,8 @@ fn check_slots(
             && purpose == Purpose::Rollout(active.id)
     });
     let limit = limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
-    let taken = fleet.declaring(name).filter(|(_, here)| is_counted(here) && here.change.is_some()).count();
-    if is_counted(here) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
+    let taken = fleet.declaring(name).filter(|(_, host_service)| is_counted(host_service) && host_service.change.is_some()).count();
+    if is_counted(host_service) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

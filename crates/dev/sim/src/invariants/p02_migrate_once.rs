@@ -13,7 +13,7 @@ use super::{Applied, Verdict};
 use crate::{
     HostNo, ServiceNo,
     scenario::ReleaseSpec,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 /// Identifies a migration. The host is set for per-host migrations.
@@ -38,7 +38,7 @@ pub(crate) struct MigrateOnce {
 }
 
 impl MigrateOnce {
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         let Act::Ask { service, request, .. } = applied.act else { return Ok(()) };
         let (Some(service), Reply::Done | Reply::Joined(_)) = (world.service_number(service), applied.reply)
         else {
@@ -47,7 +47,7 @@ impl MigrateOnce {
         let database = world.scenario.sharing(service).start;
         if let Some(Request::ResolveMigration { release, verdict: Resolution::Retry }) = applied.request() {
             self.contract_retries
-                .push((world.traits(service, release).release().generation(), applied.after.revision));
+                .push((world.release_spec(service, release).release().generation(), applied.after.revision));
         }
         match request {
             Request::RecordRestore { .. } => {
@@ -94,27 +94,27 @@ impl MigrateOnce {
     }
 
     /// A program is about to be started under the migration lock.
-    pub(crate) fn starts(
+    pub(crate) fn check_start(
         &mut self,
         world: &World,
-        spot: Spot,
+        instance: Instance,
         release: &Release,
         fence: Fence,
         task: Task,
     ) -> Verdict {
-        let Spot { host, service, .. } = spot;
-        let mut spots = world
+        let Instance { host, service, .. } = instance;
+        let mut instances = world
             .scenario
             .sharing(service)
-            .flat_map(|service| (0..world.hosts.len()).map(move |host| Spot::first(host, service)));
-        let other = spots.find(|other| {
+            .flat_map(|service| (0..world.hosts.len()).map(move |host| Instance::first(host, service)));
+        let other = instances.find(|other| {
             let run = world.keeper(*other).migration.as_ref().filter(|run| run.end.is_none());
             run.is_some_and(|run| !self.broken.contains(&(other.service, run.fence)))
         });
         if let Some(other) = other.filter(|_| !self.broken.contains(&(service, fence))) {
             return Err((
                 "P2",
-                format!("{spot} starts {task} of {}, and a program runs on {other}", release.id),
+                format!("{instance} starts {task} of {}, and a program runs on {other}", release.id),
             ));
         }
         if task == Task::Contract
@@ -125,7 +125,7 @@ impl MigrateOnce {
             {
                 return Err((
                     "P2",
-                    format!("{spot} starts the contract of generation {} again", release.generation()),
+                    format!("{instance} starts the contract of generation {} again", release.generation()),
                 ));
             }
         }
@@ -147,9 +147,9 @@ impl MigrateOnce {
     }
 
     /// A migration has really succeeded.
-    pub(crate) fn succeeded(&mut self, world: &World, spot: Spot, release: &ReleaseId) {
-        let database = world.scenario.sharing(spot.service).start;
-        self.successes.extend([None, Some(spot.host)].map(|host| (database, release.clone(), host)));
+    pub(crate) fn succeeded(&mut self, world: &World, instance: Instance, release: &ReleaseId) {
+        let database = world.scenario.sharing(instance.service).start;
+        self.successes.extend([None, Some(instance.host)].map(|host| (database, release.clone(), host)));
     }
 
     pub(crate) fn was_undone(&self, release: &ReleaseId) -> bool {

@@ -5,7 +5,7 @@ use model::Release;
 use super::{Verdict, p02_migrate_once::MigrateOnce};
 use crate::{HostNo, ServiceNo, world::World};
 
-pub(crate) fn starts(
+pub(crate) fn check_start(
     world: &World,
     migrations: &MigrateOnce,
     host: HostNo,

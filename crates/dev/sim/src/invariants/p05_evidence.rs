@@ -9,7 +9,7 @@ use model::{
 use super::{Applied, Verdict, outages::Outages};
 use crate::{coverage::Exception, world::World};
 
-pub(crate) fn applied(world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
     // A duplicate changes nothing.
     if let Act::Depart { host, evidence } = act
@@ -19,17 +19,17 @@ pub(crate) fn applied(world: &World, outages: &Outages, applied: &Applied<'_>) -
         return Err(("P5", format!("{host} departs as {evidence:?}, but still exists")));
     }
     for (name, service) in &before.services {
-        for (host, here) in before.declaring(name) {
-            let Some(change) = here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
+        for (host, host_service) in before.declaring(name) {
+            let Some(change) = host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
             else {
                 continue;
             };
             // An operator's stop or a downtime gives a stuck host a new grant in the same slot.
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
             let is_stopped = change.phase == PhaseKind::Stuck
-                && (outages.is_stopped(name) && parks(act, host) || has_downtime && stops(act, host));
-            if holds(after, host, name, change.fence)
-                || frees(act, host, change.fence)
+                && (outages.is_stopped(name) && parks_host(act, host) || has_downtime && stops_host(act, host));
+            if holds_slot(after, host, name, change.fence)
+                || frees_slot(act, host, change.fence)
                 || world.excuses(Exception::StuckHostStopped, is_stopped)
                 || world.excuses(
                     Exception::StuckHostTakenOver,
@@ -64,35 +64,35 @@ fn is_taken_over(
             && event.rollout.is_some()
             && (event.host.as_ref(), event.service.as_ref()) == (Some(host), Some(name))
     }) && world
-        .number(host)
+        .host_number(host)
         .zip(world.service_number(name))
         .is_some_and(|(host, service)| world.got_stuck.contains(&(host, service, fence)))
 }
 
 /// Whether the evidence is true.
 fn is_valid_evidence(world: &World, before: &Fleet, host: &HostId, evidence: &Evidence) -> bool {
-    let Some(here) = world.number(host).map(|host| &world.hosts[host]) else { return false };
+    let Some(node) = world.host_number(host).map(|host| &world.hosts[host]) else { return false };
     let removed = matches!(evidence, Evidence::Removed(_));
     // A removal is also valid if another machine has taken the name.
     let known = before.hosts.get(host).map(|known| &known.state);
-    here.terminated && here.removed == removed || removed && known != Some(&here.state)
+    node.terminated && node.removed == removed || removed && known != Some(&node.state)
 }
 
-fn holds(fleet: &Fleet, host: &HostId, service: &model::ServiceName, fence: Fence) -> bool {
-    let here = fleet.hosts.get(host).and_then(|record| record.services.get(service));
-    here.and_then(|here| here.change.as_ref()).is_some_and(|change| change.fence == fence)
+fn holds_slot(fleet: &Fleet, host: &HostId, service: &model::ServiceName, fence: Fence) -> bool {
+    let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(service));
+    host_service.and_then(|host_service| host_service.change.as_ref()).is_some_and(|change| change.fence == fence)
 }
 
-fn parks(act: &Act, host: &HostId) -> bool {
+fn parks_host(act: &Act, host: &HostId) -> bool {
     matches!(act, Act::Plan { steps, .. } if steps.contains(&Step::Park { host: host.clone() }))
 }
 
-fn stops(act: &Act, host: &HostId) -> bool {
+fn stops_host(act: &Act, host: &HostId) -> bool {
     let is_stop = |step: &Step| matches!(step, Step::StopHost { host: stopped, .. } if stopped == host);
     matches!(act, Act::Plan { steps, .. } if steps.iter().any(is_stop))
 }
 
-fn frees(act: &Act, host: &HostId, of: Fence) -> bool {
+fn frees_slot(act: &Act, host: &HostId, of: Fence) -> bool {
     match act {
         Act::Report { host: reporter, report, .. } => reporter == host && released_fence(report) == Some(of),
         Act::Depart { host: gone, .. } => gone == host,

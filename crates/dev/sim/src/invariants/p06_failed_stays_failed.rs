@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::{At, HostNo, ServiceNo, coverage::Exception, gates::is_manual, scenario::Item, world::World};
+use crate::{SimTime, HostNo, ServiceNo, coverage::Exception, gates::is_manual, scenario::Item, world::World};
 
 /// How long a host may still act on earlier decisions after it is notified.
 const REACTION_MS: u64 = 3_000;
@@ -18,13 +18,13 @@ pub(crate) struct FailedStaysFailed {
     /// The revision at which each release was quarantined.
     since: BTreeMap<(ServiceNo, ReleaseId), Revision>,
     /// The time at which each release was quarantined.
-    at: BTreeMap<(ServiceNo, ReleaseId), At>,
+    at: BTreeMap<(ServiceNo, ReleaseId), SimTime>,
     /// The revision and time at which each rollback began. That may be long after the quarantine.
-    rolling_back: BTreeMap<(ServiceNo, RolloutId), (Revision, At)>,
+    rolling_back: BTreeMap<(ServiceNo, RolloutId), (Revision, SimTime)>,
 }
 
 impl FailedStaysFailed {
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         for (name, service) in &applied.after.services {
             let Some(number) = world.service_number(name) else { continue };
             let before = applied.before.services.get(name);
@@ -80,7 +80,7 @@ impl FailedStaysFailed {
     }
 
     /// A process is about to be started.
-    pub(crate) fn starts(
+    pub(crate) fn check_start(
         &mut self,
         world: &World,
         host: HostNo,
@@ -90,8 +90,8 @@ impl FailedStaysFailed {
     ) -> Verdict {
         let key = (service, release.id.clone());
         let Some(since) = self.since.get(&key) else { return Ok(()) };
-        let here = &world.hosts[host];
-        let Some(change) = &here.disks[service].ledger.change else { return Ok(()) };
+        let node = &world.hosts[host];
+        let Some(change) = &node.disks[service].ledger.change else { return Ok(()) };
         // A rebooted host restarts what it served, and may begin a change while that call is under way.
         if world.excuses(
             Exception::EarlierStart,
@@ -109,7 +109,7 @@ impl FailedStaysFailed {
             .and_then(|rollout| self.rolling_back.get(&(service, rollout)));
         let long_ago =
             self.at.get(&key).into_iter().chain(rolling_back.map(|(_, at)| at)).all(|at| at + REACTION_MS < world.at);
-        let knows = here.agent.as_ref().and_then(|agent| agent.view);
+        let knows = node.agent.as_ref().and_then(|agent| agent.view);
         let knows =
             knows.is_some_and(|view| *since <= view && rolling_back.is_some_and(|(since, _)| *since <= view));
         // Where the old release may not run either, the host goes on.
@@ -135,7 +135,7 @@ fn old_release_failed(world: &World, service: ServiceNo, applied: &Applied<'_>) 
 fn rolling_back(world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Option<RolloutId> {
     let name = &world.services[service];
     let record = world.fleet.hosts.get(&world.hosts[host].name).and_then(|record| record.services.get(name));
-    let change = record.and_then(|here| here.change.as_ref()).filter(|change| change.fence == fence);
+    let change = record.and_then(|host_service| host_service.change.as_ref()).filter(|change| change.fence == fence);
     let rollouts = world.fleet.services.get(name).map(|service| &service.rollouts);
     let rollout = rollouts?.get(&change?.purpose.rollout()?)?;
     matches!(rollout.phase, RolloutPhase::RollingBack { .. }).then_some(rollout.id)
@@ -144,7 +144,7 @@ fn rolling_back(world: &World, host: HostNo, service: ServiceNo, fence: Fence) -
 /// Whether the release is faulty, an operator has marked it as failed, or its process was killed externally.
 fn is_excused(world: &World, service: ServiceNo, release: &ReleaseId, act: &Act) -> bool {
     let spec = world.scenario.service(service);
-    let traits = world.traits(service, release);
+    let release_spec = world.release_spec(service, release);
     // Only policies that have been in effect count.
     let was_in_effect = |number: usize| {
         number == 0
@@ -155,12 +155,12 @@ fn is_excused(world: &World, service: ServiceNo, release: &ReleaseId, act: &Act)
     };
     // A report concerns its own host. Any other command can rest on earlier reports of any host.
     let seen_on: Vec<HostNo> = match act {
-        Act::Report { host, .. } => world.number(host).into_iter().collect(),
+        Act::Report { host, .. } => world.host_number(host).into_iter().collect(),
         _ => (0..world.hosts.len()).collect(),
     };
     let policies = spec.policies.iter().enumerate().filter(|(number, _)| was_in_effect(*number));
     let is_good =
-        policies.into_iter().all(|(_, policy)| seen_on.iter().all(|host| traits.is_good_on(*host, policy)));
+        policies.into_iter().all(|(_, policy)| seen_on.iter().all(|host| release_spec.is_good_on(*host, policy)));
     let marked_failed =
         matches!(act, Act::Ask { request: Request::ResolveMigration { verdict: Resolution::Failed, .. }, .. });
     let killed = world.killed.contains(&(service, release.clone()));

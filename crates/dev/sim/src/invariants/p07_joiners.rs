@@ -13,7 +13,7 @@ fn accepts_joiners(rollout: &Rollout) -> bool {
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
 }
 
-pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, .. } = applied;
     for (name, service) in &after.services {
         let previous = before.services.get(name);
@@ -32,8 +32,8 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
                 return Err(("P7", format!("{last:?} has completed, and no host has it")));
             }
         }
-        for (host, here) in after.declaring(name) {
-            let Some(change) = here.change.as_ref().filter(|change| change.purpose == Purpose::Converge)
+        for (host, host_service) in after.declaring(name) {
+            let Some(change) = host_service.change.as_ref().filter(|change| change.purpose == Purpose::Converge)
             else {
                 continue;
             };
@@ -47,45 +47,45 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
                 ));
             }
         }
-        if let Some(now) = service.active()
-            && let Some(was) = previous.and_then(|previous| previous.rollouts.get(&now.id))
+        if let Some(updated) = service.active()
+            && let Some(old) = previous.and_then(|previous| previous.rollouts.get(&updated.id))
         {
-            joins_in_time(world, before, was, now)?;
+            check_no_early_joiner(world, before, old, updated)?;
         }
     }
     Ok(())
 }
 
-fn joins_in_time(world: &World, before: &Fleet, was: &Rollout, now: &Rollout) -> Verdict {
-    let name = &now.service;
-    // A host that the downtime has stopped is no joiner.
+fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: &Rollout) -> Verdict {
+    let name = &updated.service;
+    // A host that was stopped for the downtime does not count as new.
     let is_stopped = |host| {
-        was.downtime.stopped
-            && before.declaring(name).any(|(it, here)| {
-                it == host && here.counts_toward_capacity() && here.current.is_none() && here.parked.is_none()
+        old.downtime.stopped
+            && before.declaring(name).any(|(it, host_service)| {
+                it == host && host_service.counts_toward_capacity() && host_service.current.is_none() && host_service.parked.is_none()
             })
     };
     let runs_nothing = |host| {
         let mut processes = world.service_number(name).into_iter().flat_map(|number| world.processes(number));
-        processes.all(|(spot, _)| Some(spot.host) != world.number(host))
+        processes.all(|(instance, _)| Some(instance.host) != world.host_number(host))
     };
     // A stuck host serves nothing, and may hold the only slot.
     let is_stuck = |host| {
         let change =
-            before.declaring(name).find(|(it, _)| *it == host).and_then(|(_, here)| here.change.as_ref());
-        let place = world.number(host).zip(world.service_number(name));
+            before.declaring(name).find(|(it, _)| *it == host).and_then(|(_, host_service)| host_service.change.as_ref());
+        let place = world.host_number(host).zip(world.service_number(name));
         place
             .zip(change)
             .is_some_and(|((host, service), change)| world.got_stuck.contains(&(host, service, change.fence)))
     };
     // Hosts that are present when staging begins take part, and later ones wait. The target of a rollback is proven.
-    let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
-    let mut early = now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !accepts_joiners(was));
+    let rolls = old.phase == RolloutPhase::Rolling && old.has_canary();
+    let mut early = updated.parts.keys().filter(|host| rolls && !old.parts.contains_key(*host) && !accepts_joiners(old));
     if let Some(joiner) = early.find(|host| {
         !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
             && !world.excuses(Exception::StuckCanary, is_stuck(*host))
     }) {
-        return Err(("P7", format!("{joiner} takes part in {}, whose canary wave has not soaked", now.id)));
+        return Err(("P7", format!("{joiner} takes part in {}, whose canary wave has not soaked", updated.id)));
     }
     Ok(())
 }

@@ -4,28 +4,28 @@
 use super::Verdict;
 use crate::{
     HostNo,
-    world::{ProcessState, Spot, World},
+    world::{ProcessState, Instance, World},
 };
 
 /// A process is about to be stopped.
-pub(crate) fn stops(world: &World, spot: Spot) -> Verdict {
-    let ledger = world.ledger(spot);
-    if ledger.change.is_none() && ledger.front() == spot.side {
-        return Err(("P8", format!("{spot} stops its process, and no change is under way")));
+pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
+    let ledger = world.ledger(instance);
+    if ledger.change.is_none() && ledger.front() == instance.side {
+        return Err(("P8", format!("{instance} stops its process, and no change is under way")));
     }
     Ok(())
 }
 
 /// A host was booted a while ago.
-pub(crate) fn serves_again(world: &World, host: HostNo) -> Verdict {
+pub(crate) fn check_serving_after_boot(world: &World, host: HostNo) -> Verdict {
     for service in 0..world.services.len() {
-        let here = &world.hosts[host];
-        let ledger = &here.disks[service].ledger;
+        let node = &world.hosts[host];
+        let ledger = &node.disks[service].ledger;
         let Some(serving) = ledger.serving.as_ref().filter(|_| ledger.change.is_none()) else { continue };
-        let is_good = world.traits(service, &serving.id).defect_on(host).is_none();
-        let disk = &here.disks[service];
+        let is_good = world.release_spec(service, &serving.id).defect_on(host).is_none();
+        let disk = &node.disks[service];
         let is_staged = disk.staged.contains(&serving.id) && !disk.corrupted.contains(&serving.id);
-        let mut keepers = world.instances(world.front(host, service)).map(|spot| world.keeper(spot));
+        let mut keepers = world.instances(world.front(host, service)).map(|instance| world.keeper(instance));
         let runs = keepers.all(|keeper| match &keeper.runs {
             ProcessState::Running(process) => process.release == serving.id,
             // The keeper starts it again in a moment.

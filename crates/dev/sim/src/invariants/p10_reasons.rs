@@ -15,7 +15,7 @@ use model::{
 
 use super::{Applied, Verdict};
 use crate::{
-    At,
+    SimTime,
     scenario::{Item, ms},
     world::{Leader, SILENT_AFTER, World},
 };
@@ -29,17 +29,17 @@ pub(crate) struct Waits {
 /// Measures true time, excluding pauses.
 #[derive(Clone, Copy)]
 struct Stopwatch {
-    elapsed: At,
-    since: At,
+    elapsed: SimTime,
+    since: SimTime,
     paused: bool,
 }
 
 impl Stopwatch {
-    fn new(at: At) -> Self {
+    fn new(at: SimTime) -> Self {
         Self { elapsed: 0, since: at, paused: false }
     }
 
-    fn update(&mut self, at: At, paused: bool) {
+    fn update(&mut self, at: SimTime, paused: bool) {
         if !self.paused {
             self.elapsed += at - self.since;
         }
@@ -48,7 +48,7 @@ impl Stopwatch {
     }
 }
 
-pub(crate) fn planned(world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
+pub(crate) fn check_plan(world: &World, leader: &Leader, fleet: &Fleet) -> Verdict {
     if leader.leads() {
         check_silent_hosts(world, leader)?;
     }
@@ -79,12 +79,12 @@ fn is_about(hold: &Hold, rollout: &Rollout) -> bool {
 }
 
 /// Allows for clocks that run fast.
-fn lower_bound(length: std::time::Duration) -> At {
+fn lower_bound(length: std::time::Duration) -> SimTime {
     ms(length) * 9 / 10
 }
 
 impl Waits {
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         let revision = applied.after.revision;
         for (name, service) in &applied.after.services {
             let Some(before) = applied.before.services.get(name) else { continue };
@@ -201,7 +201,7 @@ fn check_grants(leader: &Leader) -> Verdict {
 fn check_silent_hosts(world: &World, leader: &Leader) -> Verdict {
     for act in leader.todo() {
         let Act::Silent { host } = act else { continue };
-        let heard = world.number(host).and_then(|host| world.hosts[host].heard);
+        let heard = world.host_number(host).and_then(|host| world.hosts[host].heard);
         if let Some(heard) = heard.filter(|heard| world.at < heard + lower_bound(SILENT_AFTER)) {
             let ago = world.at - heard;
             return Err(("P10", format!("{host} is marked silent, but was heard {ago} ms ago")));

@@ -15,7 +15,7 @@ pub(crate) struct Acknowledged {
 
 impl Acknowledged {
     /// A duplicate proposal changes nothing, and gets the original reply.
-    pub(crate) fn applied(&mut self, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>) -> Verdict {
         let Applied { before, after, command, reply, .. } = applied;
         let key = (command.proposer.clone(), command.sequence);
         if let Some(first) = self.replies.get(&key) {
@@ -56,7 +56,7 @@ fn check_push_joins(applied: &Applied<'_>) -> Verdict {
 }
 
 /// Every acknowledged push has a rollout that has ended.
-pub(crate) fn settled(world: &World) -> Verdict {
+pub(crate) fn check_settled(world: &World) -> Verdict {
     for pushed in &world.pushed {
         let Some(acknowledged) = pushed.acknowledged else { continue };
         let service = &world.fleet.services[&world.services[pushed.service]];

@@ -5,7 +5,7 @@ use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, Rollout
 use super::{Applied, Verdict, overridden::Overridden};
 use crate::{ServiceNo, coverage::Exception, scenario::Defect, world::World};
 
-pub(crate) fn applied(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
     let revision = applied.after.revision;
     for event in applied.after.events.iter().rev().take_while(|event| event.revision == revision) {
         let (EventKind::RolloutEnded { outcome }, Some(name), Some(id)) =
@@ -44,13 +44,13 @@ fn check_rolled_back(world: &World, overridden: &Overridden, number: ServiceNo, 
         let record =
             world.fleet.hosts.get(host).and_then(|record| record.services.get(&world.services[number]));
         // A host that waits to be parked leaves anyway, as soon as it gets a slot.
-        let counts = record.is_some_and(|here| {
-            here.counts_toward_capacity() && here.parked.is_none() && here.availability == Availability::In
+        let counts = record.is_some_and(|host_service| {
+            host_service.counts_toward_capacity() && host_service.parked.is_none() && host_service.availability == Availability::In
         });
-        let place = world.number(host).filter(|place| counts && !overridden.contains(number, *place));
-        let place = place.filter(|place| world.is_recorded_machine(*place));
-        let Some(place) = place else { continue };
-        let ledger = &world.hosts[place].disks[number].ledger;
+        let index = world.host_number(host).filter(|index| counts && !overridden.contains(number, *index));
+        let index = index.filter(|index| world.is_recorded_machine(*index));
+        let Some(index) = index else { continue };
+        let ledger = &world.hosts[index].disks[number].ledger;
         if ledger.change.is_none() && ledger.serving == rollout.target && rollout.before != rollout.target {
             return Err((
                 "P12",
@@ -62,11 +62,11 @@ fn check_rolled_back(world: &World, overridden: &Overridden, number: ServiceNo, 
 }
 
 /// A release that is faulty on every host fails before it has soaked anywhere.
-fn could_complete(world: &World, number: ServiceNo, rollout: &Rollout) -> Verdict {
+fn check_release_works(world: &World, number: ServiceNo, rollout: &Rollout) -> Verdict {
     let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe) else {
         return Ok(());
     };
-    match world.traits(number, &target.id).defect {
+    match world.release_spec(number, &target.id).defect {
         Some((defect @ (Defect::Exits | Defect::NoExec | Defect::NeverHealthy), None)) => {
             Err(("P12", format!("{} has completed, and its release is faulty on every host: {defect:?}", rollout.id)))
         }
@@ -109,7 +109,7 @@ fn check_outcome(
     let released = target.is_some_and(|target| overridden.was_released(number, &target.id));
     match outcome {
         Outcome::Completed => {
-            could_complete(world, number, rollout)?;
+            check_release_works(world, number, rollout)?;
             let open = |state| matches!(state, PartState::Pending | PartState::Changing);
             if let Some((host, part)) = rollout.parts.iter().find(|(_, part)| open(part.state)) {
                 return Err((
@@ -118,11 +118,11 @@ fn check_outcome(
                 ));
             }
             for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed) {
-                let host = world.number(host).filter(|host| !overridden.contains(number, *host));
+                let host = world.host_number(host).filter(|host| !overridden.contains(number, *host));
                 let Some(host) = host.filter(|host| world.is_recorded_machine(*host)) else { continue };
-                let here = &world.hosts[host];
-                let ledger = &here.disks[number].ledger;
-                if !here.terminated && ledger.change.is_none() && ledger.serving != rollout.target {
+                let node = &world.hosts[host];
+                let ledger = &node.disks[number].ledger;
+                if !node.terminated && ledger.change.is_none() && ledger.serving != rollout.target {
                     let text =
                         format!("{} has completed, and h{host} serves {:?}", rollout.id, ledger.serving);
                     return Err(("P12", text));

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::world::{Spot, World};
+use crate::world::{Instance, World};
 
 #[derive(Default)]
 pub(crate) struct Floor {
@@ -18,7 +18,7 @@ pub(crate) struct Floor {
 }
 
 impl Floor {
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
         if let Some(Request::RecordRestore { .. }) = applied.request() {
             self.oldest = world.storage.data.oldest;
             self.restored = applied.after.revision;
@@ -29,7 +29,7 @@ impl Floor {
         }
     }
 
-    pub(crate) fn task_starts(&mut self, release: &Release, fence: Fence, task: Task) {
+    pub(crate) fn on_task_start(&mut self, release: &Release, fence: Fence, task: Task) {
         // A grant outlives a restore only if the operator broke its lock, which says that its holder is dead.
         let Some(schema) = release.schema.filter(|_| self.restored < fence.revision) else { return };
         self.oldest = self.oldest.max(match task {
@@ -39,13 +39,13 @@ impl Floor {
         });
     }
 
-    pub(crate) fn runs(&self, world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
-        let generation = world.traits(spot.service, release).schema.unwrap_or_default().generation;
+    pub(crate) fn check_running(&self, world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
+        let generation = world.release_spec(instance.service, release).schema.unwrap_or_default().generation;
         if generation < self.oldest {
             return Err((
                 "P14",
                 format!(
-                    "{spot} runs {release} of generation {generation}, but the database needs {}",
+                    "{instance} runs {release} of generation {generation}, but the database needs {}",
                     self.oldest
                 ),
             ));

@@ -4,20 +4,20 @@
 use model::{Release, ReleaseId, Revision, fleet::Task};
 
 use super::Verdict;
-use crate::world::{Spot, World, advice::Data};
+use crate::world::{Instance, World, advice::Data};
 
-pub(crate) fn runs(world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
+pub(crate) fn check_running(world: &World, instance: Instance, release: &ReleaseId) -> Verdict {
     let storage = &world.storage;
     if storage.is_restoring {
-        return Err(("P21", format!("{spot} runs {release} during a restore")));
+        return Err(("P21", format!("{instance} runs {release} during a restore")));
     }
-    if world.scenario.has_advice && !storage.data.fits(&world.traits(spot.service, release).release()) {
-        return Err(("P21", format!("{spot} runs {release}, which does not fit {:?}", storage.data)));
+    if world.scenario.has_advice && !storage.data.fits(&world.release_spec(instance.service, release).release()) {
+        return Err(("P21", format!("{instance} runs {release}, which does not fit {:?}", storage.data)));
     }
     Ok(())
 }
 
-pub(crate) fn program_starts(world: &World, release: &Release, task: Task) -> Verdict {
+pub(crate) fn on_program_start(world: &World, release: &Release, task: Task) -> Verdict {
     let storage = &world.storage;
     let reached = world.storage.data.generation();
     let is_due = world.scenario.has_contract(reached) && !storage.data.contracted.contains(&reached);
@@ -34,11 +34,11 @@ pub(crate) fn program_starts(world: &World, release: &Release, task: Task) -> Ve
 }
 
 /// The operator has begun to overwrite the database.
-pub(crate) fn restore_starts(world: &World) -> Verdict {
+pub(crate) fn check_restore_start(world: &World) -> Verdict {
     for service in 0..world.services.len() {
-        world.processes(service).try_for_each(|(spot, release)| runs(world, spot, release))?;
+        world.processes(service).try_for_each(|(instance, release)| check_running(world, instance, release))?;
         if let Some(host) =
-            (0..world.hosts.len()).find(|host| world.keeper(Spot::first(*host, service)).migrates())
+            (0..world.hosts.len()).find(|host| world.keeper(Instance::first(*host, service)).migrates())
         {
             return Err(("P21", format!("h{host} runs a program during a restore")));
         }
@@ -47,7 +47,7 @@ pub(crate) fn restore_starts(world: &World) -> Verdict {
 }
 
 /// The advice names this backup as the way back to `generation`, or else to the backup's own generation.
-pub(crate) fn names_backup(world: &World, id: Revision, generation: Option<u32>) -> Verdict {
+pub(crate) fn check_advised_backup(world: &World, id: Revision, generation: Option<u32>) -> Verdict {
     let storage = &world.storage;
     let generation = generation.or(storage.backups.get(&id).map(Data::generation)).unwrap_or_default();
     let Some(named) = storage.backups.get(&id).filter(|data| data.supports(generation)) else {

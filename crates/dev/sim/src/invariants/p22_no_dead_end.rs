@@ -4,18 +4,18 @@
 use model::{advice::Remedy, fleet::Refusal, planner::Hold};
 
 use super::Verdict;
-use crate::{At, world::World};
+use crate::{SimTime, world::World};
 
 /// Includes refused commands. The operator chooses at random, so this is well above the shortest way out.
 const MAX_COMMANDS: u32 = 40;
-const MAX_TIME: At = 20 * 60 * 1000;
+const MAX_TIME: SimTime = 20 * 60 * 1000;
 
 /// Whether nothing waits, and every host serves each service that was ever deployed.
-pub(crate) fn is_back(world: &World, holds: &[Hold]) -> bool {
+pub(crate) fn has_recovered(world: &World, holds: &[Hold]) -> bool {
     holds.is_empty()
         && (0..world.services.len()).all(|number| {
             let mut hosts = (0..world.hosts.len()).filter(|host| !world.hosts[*host].terminated);
-            world.known(number).is_some_and(|service| {
+            world.service_record(number).is_some_and(|service| {
                 service.active.is_none()
                     && service.stopped.is_none()
                     && (service.completed.is_empty() || hosts.all(|host| world.is_in_service(host, number)))

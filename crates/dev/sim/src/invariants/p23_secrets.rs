@@ -24,7 +24,7 @@ pub(crate) fn check_present(world: &World, host: HostNo, service: ServiceNo, rel
 }
 
 impl Secrets {
-    pub(crate) fn starts(
+    pub(crate) fn check_start(
         &mut self,
         world: &World,
         (host, service): (HostNo, ServiceNo),
@@ -35,10 +35,10 @@ impl Secrets {
         check_present(world, host, service, release)
     }
 
-    pub(crate) fn ends(&self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
+    pub(crate) fn check_change_end(&self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
         let Some(serving) = &world.hosts[host].disks[service].ledger.serving else { return Ok(()) };
         let processes =
-            world.instances(world.front(host, service)).filter_map(|spot| world.keeper(spot).process());
+            world.instances(world.front(host, service)).filter_map(|instance| world.keeper(instance).process());
         for process in processes.filter(|it| it.release == serving.id) {
             let used = self.started.get(&(host, service, process.fence, process.release.clone()));
             if let Some(used) = used.filter(|used| **used != serving.secrets) {

@@ -18,7 +18,7 @@ use crate::{
     ServiceNo,
     coverage::Exception,
     world::{
-        Leader, Spot, World,
+        Leader, Instance, World,
         jobs::{JobProcess, due_times},
     },
 };
@@ -37,9 +37,9 @@ fn violation(run: &JobRun, text: &str) -> Verdict {
 
 /// The programs that really run on the service's database.
 fn tasks(world: &World, service: ServiceNo) -> impl Iterator<Item = (Task, Fence)> {
-    let spots = |service| (0..world.hosts.len()).map(move |host| Spot::first(host, service));
+    let instances = |service| (0..world.hosts.len()).map(move |host| Instance::first(host, service));
     let runs =
-        world.scenario.sharing(service).flat_map(spots).filter_map(|it| world.keeper(it).migration.as_ref());
+        world.scenario.sharing(service).flat_map(instances).filter_map(|it| world.keeper(it).migration.as_ref());
     runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
 }
 
@@ -48,7 +48,7 @@ impl Jobs {
         world.excuses(exception, self.broken.contains(&fence))
     }
 
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         if let Some(Request::BreakGrant { lock: Lock::Job(_) | Lock::Migration, fence }) = applied.request() {
             self.broken.insert(*fence);
         }
@@ -68,7 +68,7 @@ impl Jobs {
     }
 
     fn check_service(&self, world: &World, number: ServiceNo, run: &JobRun) -> Verdict {
-        let Some(service) = world.known(number) else { return Ok(()) };
+        let Some(service) = world.service_record(number) else { return Ok(()) };
         if tasks(world, number)
             .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
         {
@@ -105,7 +105,7 @@ impl Jobs {
         }
     }
 
-    pub(crate) fn starts(&self, world: &World, process: &JobProcess) -> Verdict {
+    pub(crate) fn check_start(&self, world: &World, process: &JobProcess) -> Verdict {
         let run = &process.run;
         if world.jobs.opted_out.contains(&(process.host, process.service)) {
             return violation(run, "starts on a host that has opted out");
@@ -125,7 +125,7 @@ impl Jobs {
     }
 
     /// Checks a running job against the database. `starting` is a program that is about to start on it.
-    pub(crate) fn runs(
+    pub(crate) fn check_running(
         &self,
         world: &World,
         (floor, downtime): (&Floor, &Downtime),
@@ -140,7 +140,7 @@ impl Jobs {
             .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
         {
             violation(run, "runs during a contract, or the migration of a downtime")
-        } else if floor.runs(world, Spot::first(process.host, process.service), &run.release.id).is_err() {
+        } else if floor.check_running(world, Instance::first(process.host, process.service), &run.release.id).is_err() {
             violation(run, "runs below the floor")
         } else {
             return Ok(());
@@ -150,7 +150,7 @@ impl Jobs {
 }
 
 /// A rollback never waits for a job.
-pub(crate) fn planned(leader: &Leader, fleet: &Fleet) -> Verdict {
+pub(crate) fn check_plan(leader: &Leader, fleet: &Fleet) -> Verdict {
     for hold in &leader.holds {
         if let Why::Blocked { obstacle } = &hold.why
             && let Obstacle::JobRunning { .. }
@@ -173,7 +173,7 @@ pub(crate) fn overdue(world: &World) -> Option<&JobName> {
         recent.any(|it| it.run.job == *job && matches!(it.run.trigger, JobTrigger::Due(_)))
     };
     world.services.iter().enumerate().find_map(|(number, name)| {
-        let release = world.known(number)?.last_completed()?;
+        let release = world.service_record(number)?.last_completed()?;
         let job = release.jobs(name).find(|job| !has_run(&job.name))?;
         (!cannot_run(world, number, release)).then_some(&job.name)
     })
@@ -183,11 +183,11 @@ fn cannot_run(world: &World, number: ServiceNo, release: &Release) -> bool {
     let name = &world.services[number];
     let service = &world.fleet.services[name];
     let included = world.fleet.declaring(name).filter(|(_, here)| here.excluded.is_none());
-    let has_host = included.filter_map(|(host, _)| world.number(host)).any(|host| {
+    let has_host = included.filter_map(|(host, _)| world.host_number(host)).any(|host| {
         !world.jobs.opted_out.contains(&(host, number))
             && world.is_in_service(host, number)
             && world.hosts[host].disks[number].ledger.serving.as_ref() == Some(release)
-            && world.traits(number, &release.id).defect_on(host).is_none()
+            && world.release_spec(number, &release.id).defect_on(host).is_none()
     });
     let is_unfit =
         !service.allows(release) || service.is_ahead(release) || service.quarantine.contains_key(&release.id);

@@ -1,5 +1,5 @@
-//! Consistency of the fleet's records, for any proposer: transitions of migrations (P2), eligibility for slots (P3,
-//! P6, P9), and agreement between a rollout's parts and its hosts' changes.
+//! Checks that the fleet's records are consistent, for any proposer: migration state transitions, eligibility for
+//! slots, and agreement between a rollout's parts and its hosts' changes.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use model::fleet::{
 
 use super::{Applied, Verdict, downtime::is_stop};
 
-pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
+pub(crate) fn on_entry(applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
     for (name, service) in &after.services {
         if let Some(previous) = before.services.get(name) {
             check_migrations(previous, service, act).map_err(|text| ("P2", text))?;
         }
-        for (host, here) in after.declaring(name) {
+        for (host, host_service) in after.declaring(name) {
             let previous = before.hosts.get(host).and_then(|record| record.services.get(name));
             let known = previous.and_then(|previous| previous.change.as_ref()).map(|change| change.fence);
-            if let Some(granted) = here.change.as_ref().filter(|change| Some(change.fence) != known) {
-                check_grant(service, host, here, granted)?;
+            if let Some(granted) = host_service.change.as_ref().filter(|change| Some(change.fence) != known) {
+                check_grant(service, host, host_service, granted)?;
             }
         }
         if let Some(active) = service.active() {
@@ -87,11 +87,11 @@ fn is_valid_transition(before: &MigrationState, after: &MigrationState, act: &Ac
 }
 
 /// A slot was given to a host.
-fn check_grant(service: &Service, host: &model::HostId, here: &HostService, change: &Change) -> Verdict {
+fn check_grant(service: &Service, host: &model::HostId, host_service: &HostService, change: &Change) -> Verdict {
     if change.purpose == Purpose::Park || is_stop(service, change) {
         return Ok(());
     }
-    if here.excluded.is_some() || here.parked.is_some() {
+    if host_service.excluded.is_some() || host_service.parked.is_some() {
         return Err(("P10", format!("{host} was given a slot, though it is excluded or drained")));
     }
     let Some(to) = &change.to else { return Ok(()) };
@@ -101,7 +101,7 @@ fn check_grant(service: &Service, host: &model::HostId, here: &HostService, chan
     if !service.migration(to, host).allows_start() {
         return Err(("P3", format!("{host} was given a slot for {}, which is not migrated", to.id)));
     }
-    if !here.staged.contains(&to.id) {
+    if !host_service.staged.contains(&to.id) {
         return Err(("P9", format!("{host} was given a slot for {}, which it does not have", to.id)));
     }
     Ok(())
@@ -113,8 +113,8 @@ fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
         return Err(("P10", format!("{} is under way, but {}", active.id, active.phase)));
     }
     for (host, part) in &active.parts {
-        let here = fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
-        let change = here.and_then(|here| here.change.as_ref());
+        let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(&active.service));
+        let change = host_service.and_then(|host_service| host_service.change.as_ref());
         let is_for_rollout = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
         let fits = match part.state {
             PartState::Changing => is_for_rollout,
@@ -125,7 +125,7 @@ fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
             let state = part.state.word();
             return Err(("P10", format!("the part of {host} in {} is {state}: {change:?}", active.id)));
         }
-        let is_ineligible = here.is_none_or(|here| here.excluded.is_some() || here.parked.is_some());
+        let is_ineligible = host_service.is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
         if part.state == PartState::Pending && is_ineligible {
             return Err((
                 "P10",

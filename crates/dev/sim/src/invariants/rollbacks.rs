@@ -11,7 +11,7 @@ use model::fleet::{
 use super::{Applied, Verdict};
 
 /// `is_outdated` says whether the entry has a cause to abort a rollback.
-pub(crate) fn applied(applied: &Applied<'_>, is_outdated: impl Fn(&Rollout) -> bool) -> Verdict {
+pub(crate) fn on_entry(applied: &Applied<'_>, is_outdated: impl Fn(&Rollout) -> bool) -> Verdict {
     let Applied { before, after, act, reply, .. } = applied;
     if matches!(reply, Reply::Refused(_))
         && !applied.follows_deferred_undo()
@@ -68,9 +68,9 @@ fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
             || !service.allows(target)
             || service.is_ahead(target)
             || unfinished.iter().any(|due| due.generation < target.generation())
-            || fleet.declaring(name).any(|(host, here)| {
-                here.stage_trouble.contains_key(&target.id)
-                    || here.change.as_ref().is_some_and(|change| {
+            || fleet.declaring(name).any(|(host, host_service)| {
+                host_service.stage_trouble.contains_key(&target.id)
+                    || host_service.change.as_ref().is_some_and(|change| {
                         change.phase == PhaseKind::Stuck
                             && member.parts.get(host).is_none_or(|part| part.state != PartState::Pending)
                     })

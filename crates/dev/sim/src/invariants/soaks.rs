@@ -1,4 +1,4 @@
-//! P4: the shortest soak that each change may have, by the manual's rules.
+//! Promise P4 (order): the shortest soak that each change may have, by the manual's rules.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use super::Applied;
 use crate::{
     HostNo, ServiceNo,
     coverage::Exception,
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,17 +26,17 @@ enum Shortcut {
 pub(crate) struct Soaks(BTreeMap<(ServiceNo, HostNo, Fence), Shortcut>);
 
 impl Soaks {
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
+    pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {
         for (name, service) in &applied.after.services {
-            for (host, here) in applied.after.declaring(name) {
-                let Some(change) = &here.change else { continue };
-                let Some((number, host)) = world.service_number(name).zip(world.number(host)) else {
+            for (host, host_service) in applied.after.declaring(name) {
+                let Some(change) = &host_service.change else { continue };
+                let Some((number, host)) = world.service_number(name).zip(world.host_number(host)) else {
                     continue;
                 };
                 let key = (number, host, change.fence);
                 if service.active().is_some_and(|active| is_urgent(world, active)) {
                     self.0.insert(key, Shortcut::Urgent);
-                } else if applied.new_change(here).is_some() && is_past_canary(service, change) {
+                } else if applied.new_change(host_service).is_some() && is_past_canary(service, change) {
                     self.0.insert(
                         key,
                         if change.order.replaces() { Shortcut::PastCanary } else { Shortcut::Together },
@@ -49,18 +49,18 @@ impl Soaks {
     pub(crate) fn required(
         &self,
         world: &World,
-        spot: Spot,
+        instance: Instance,
         fence: Fence,
-        of_policy: Duration,
+        policy_soak: Duration,
         release: &Release,
     ) -> Duration {
-        let Some(&shortcut) = self.0.get(&(spot.service, spot.host, fence)) else {
-            return of_policy.max(release.soak(&world.services[spot.service]));
+        let Some(&shortcut) = self.0.get(&(instance.service, instance.host, fence)) else {
+            return policy_soak.max(release.soak(&world.services[instance.service]));
         };
-        let is_skipped = !world.scenario.service(spot.service).has_target_group
+        let is_skipped = !world.scenario.service(instance.service).has_target_group
             && (world.excuses(Exception::SoakTogether, shortcut == Shortcut::Together)
                 || world.excuses(Exception::UrgentSoak, shortcut == Shortcut::Urgent));
-        if is_skipped { Duration::ZERO } else { of_policy }
+        if is_skipped { Duration::ZERO } else { policy_soak }
     }
 }
 

@@ -104,7 +104,7 @@ impl Applied<'_> {
 }
 
 fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("the log and its state are stored as JSON")
+    serde_json::to_string(value).expect("the value should serialize to JSON")
 }
 
 /// Returns `None` without `--logs`.

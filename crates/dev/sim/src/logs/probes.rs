@@ -23,7 +23,7 @@ pub(super) fn of(fleet: &Fleet, name: &ServiceName, service: &Service) -> Vec<Ac
     ];
     requests.extend(service.last_completed().map(|release| push(release, Vec::new())));
     if let Some(target) = service.active().and_then(|active| active.target.clone()) {
-        let new = Release { id: "probe".parse().expect("a valid id"), ..target };
+        let new = Release { id: "probe".parse().expect("the release id should be valid"), ..target };
         let others = fleet.services.keys().filter(|other| *other != name && !other.is_system());
         requests.extend([push(&new, Vec::new()), push(&new, others.cloned().collect())]);
     }

@@ -128,10 +128,10 @@ fn policies(rng: &mut Rng, scenario: &mut Scenario) {
 fn items(rng: &mut Rng, scenario: &mut Scenario) {
     scenario.items.retain(|(_, item)| !matches!(item, Item::Push { release: 1.., .. }));
     let count = scenario.services.len();
-    let apart = *rng.pick(&[15_000, 40_000, 80_000]);
+    let max_gap = *rng.pick(&[15_000, 40_000, 80_000]);
     let mut at = FIRST_PUSH + 10_000;
     for release in 1..=1 + rng.index(4) {
-        at += rng.below(apart);
+        at += rng.below(max_gap);
         let service = rng.index(count);
         let host = rng.index(scenario.hosts);
         let order = (0..count).map(|it| (service + it) % count);
@@ -149,12 +149,12 @@ fn items(rng: &mut Rng, scenario: &mut Scenario) {
             2 => vec![Item::Drain { service, host }, Item::Admit { service, host }],
             3 => vec![Item::Exclude { service, host }, Item::Contract { service }],
             4 => vec![Item::Unquarantine { service }, Item::Resume { service }],
-            5 | 6 => vec![draw::ask(rng, scenario), draw::ask(rng, scenario)],
+            5 | 6 => vec![draw::request(rng, scenario), draw::request(rng, scenario)],
             _ => vec![draw::fault(rng, scenario)],
         };
         let mut then = at - 5000;
         for item in series {
-            then += rng.below(apart / 2);
+            then += rng.below(max_gap / 2);
             scenario.items.push((then, item));
         }
     }

@@ -14,16 +14,16 @@ pub(super) fn add(rng: &mut Rng, scenario: &mut Scenario) {
     }
     let names: Vec<&str> = scenario.services.iter().map(|service| service.name).collect();
     let mut drawn = BTreeMap::new();
-    for traits in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
+    for release in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
         let definition =
-            drawn.entry(traits.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
-        traits.definition.clone_from(definition);
+            drawn.entry(release.id).or_insert_with(|| (!rng.one_in(4)).then(|| draw(rng, &names)));
+        release.definition.clone_from(definition);
     }
 }
 
 pub(super) fn draw(rng: &mut Rng, names: &[&str]) -> Arc<Definition> {
     let service = |name: &&str| ServiceDefinition {
-        name: name.parse().expect("a valid name"),
+        name: name.parse().expect("the name should be valid"),
         line: 1,
         keys: Keys::new(),
         soak: Duration::from_millis(if rng.one_in(2) { rng.below(6000) } else { 0 }),

@@ -144,7 +144,7 @@ pub(super) fn noise(rng: &mut Rng) -> Noise {
 pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Service {
     let headful = !rng.one_in(4);
     let policies = (0..3).map(|_| policy(rng)).collect();
-    let mut releases: Vec<ReleaseSpec> = RELEASES.iter().map(|id| traits(rng, id, hosts)).collect();
+    let mut releases: Vec<ReleaseSpec> = RELEASES.iter().map(|id| release_spec(rng, id, hosts)).collect();
     // Most services get a good first release to roll back to.
     if !rng.one_in(8) {
         releases[0].defect = None;
@@ -198,7 +198,7 @@ fn policy(rng: &mut Rng) -> Policy {
     }
 }
 
-fn traits(rng: &mut Rng, id: &'static str, hosts: usize) -> ReleaseSpec {
+fn release_spec(rng: &mut Rng, id: &'static str, hosts: usize) -> ReleaseSpec {
     let length = |rng: &mut Rng, max| Millis(u32::try_from(rng.below(max)).unwrap_or(0));
     let migration = rng.one_in(3).then(|| match rng.below(6) {
         0 => Migration { takes: length(rng, 3000), code: 3, only: affected_host(rng, hosts) },
@@ -244,9 +244,9 @@ fn items(rng: &mut Rng, scenario: &Scenario) -> Vec<(u64, Item)> {
     for _ in 0..faults {
         items.push((rng.below(span + 10_000), fault(rng, scenario)));
     }
-    let asks = if rng.one_in(2) { 0 } else { rng.below(6) };
-    for _ in 0..asks {
-        items.push((FIRST_PUSH + rng.below(span), ask(rng, scenario)));
+    let requests = if rng.one_in(2) { 0 } else { rng.below(6) };
+    for _ in 0..requests {
+        items.push((FIRST_PUSH + rng.below(span), request(rng, scenario)));
     }
     items.sort_by_key(|(at, _)| *at);
     items
@@ -264,15 +264,15 @@ fn incidents(rng: &mut Rng, scenario: &Scenario) -> Vec<(u64, Item)> {
         _ => Vec::new(),
     };
     let mut at = FIRST_PUSH + rng.below(60_000);
-    let apart = *rng.pick(&[100, 5000, 30_000]);
+    let max_gap = *rng.pick(&[100, 5000, 30_000]);
     let timed = series.into_iter().map(|item| {
-        at += 1 + rng.below(apart);
+        at += 1 + rng.below(max_gap);
         (at, item)
     });
     timed.collect()
 }
 
-pub(super) fn ask(rng: &mut Rng, scenario: &Scenario) -> Item {
+pub(super) fn request(rng: &mut Rng, scenario: &Scenario) -> Item {
     let service = rng.index(scenario.services.len());
     let host = rng.index(scenario.hosts);
     match rng.below(20) {

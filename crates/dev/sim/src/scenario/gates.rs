@@ -1,4 +1,4 @@
-//! Adds gates to a scenario, with more of the pushes, joiners and elections that meet them.
+//! Adds gates to a scenario, with extra pushes, new hosts and elections to exercise them.
 
 use super::{
     Item, Millis, Scenario,
@@ -28,10 +28,10 @@ impl Scenario {
             }
         }
         let end = rng.between(60_000, 200_000);
-        let apart = *rng.pick(&[6000, 12_000, 30_000]);
+        let max_gap = *rng.pick(&[6000, 12_000, 30_000]);
         let mut at = FIRST_PUSH + 2000;
         while at < end {
-            at += rng.below(apart);
+            at += rng.below(max_gap);
             self.items
                 .push((at, Item::Gates { action: Action::draw(&mut rng), seed: rng.below(1 << 32) }));
         }
@@ -46,12 +46,12 @@ impl Scenario {
         self
     }
 
-    /// Adds requests in quick succession, so that each one meets the rollout of the one before.
+    /// Adds requests in quick succession, so that each arrives during the previous one's rollout.
     fn add_incident(&mut self, rng: &mut Rng, end: u64) {
         let mut at = rng.between(20_000, end + 30_000);
-        let apart = *rng.pick(&[500, 4000, 20_000]);
+        let max_gap = *rng.pick(&[500, 4000, 20_000]);
         for _ in 0..rng.between(1, 5) {
-            at += rng.below(apart);
+            at += rng.below(max_gap);
             self.items.push((
                 at,
                 Item::Gates { action: Action::draw_incident(rng), seed: rng.below(1 << 32) },
@@ -68,7 +68,7 @@ impl Scenario {
             7 => Item::SetPolicy { service, policy: rng.index(3) },
             8 => Item::Rollback { service },
             9 => Item::Resume { service },
-            _ => draw::ask(rng, self),
+            _ => draw::request(rng, self),
         }
     }
 }

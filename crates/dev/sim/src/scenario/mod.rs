@@ -21,7 +21,7 @@ pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
 pub(crate) use self::item::{ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label};
 pub(crate) use self::jobs::JobEvent;
-use crate::{At, HostNo, ServiceNo};
+use crate::{SimTime, HostNo, ServiceNo};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
@@ -32,7 +32,7 @@ pub(crate) struct Scenario {
     /// Each host declares all services.
     pub(crate) services: Vec<Service>,
     /// Sorted by time.
-    pub(crate) items: Vec<(At, Item)>,
+    pub(crate) items: Vec<(SimTime, Item)>,
     pub(crate) noise: Noise,
     /// The database that all services share. Without it, each has its own, and only plain migrations.
     pub(crate) database: Option<Database>,
@@ -198,7 +198,7 @@ impl Scenario {
 
     /// The time at which the last fault ends.
     #[must_use]
-    pub(crate) fn ends(&self) -> At {
+    pub(crate) fn ends(&self) -> SimTime {
         self.items.iter().map(|(at, item)| at + item.lasts()).max().unwrap_or_default()
     }
 

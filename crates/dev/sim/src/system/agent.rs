@@ -176,8 +176,8 @@ impl World {
                 .map_or_else(Verdict::Refused, |()| Verdict::Ready { system: system.to_string() })
         });
         let id = release.id.clone();
-        let takes = self.latency();
-        self.schedule_in_run(host, takes, move |world| {
+        let delay = self.latency();
+        self.schedule_in_run(host, delay, move |world| {
             world.update_agent(host, |agent| drop(agent.verdicts.insert(id, verdict)));
         });
     }
@@ -235,25 +235,25 @@ impl World {
             Effect::Persist(ledger) => {
                 self.check_ledger(host, &ledger);
                 self.nodes[host].ledger = *ledger;
-                self.wrote(host);
+                self.after_write(host);
             }
             Effect::CreateTrial(trial) => {
                 self.trace(|| format!("h{host} begins {:?}", trial.plan));
                 self.check_new_trial(host, &trial);
                 self.nodes[host].guard = None;
                 self.nodes[host].trial = Some(*trial);
-                self.wrote(host);
+                self.after_write(host);
                 self.wake_agent(host);
             }
             Effect::Signal(signal) => {
                 self.nodes[host].signal = Some(signal);
-                self.wrote(host);
+                self.after_write(host);
                 self.schedule_in_boot(host, 20, move |world| world.step_guard(host, None));
             }
             Effect::StartGuard => self.schedule_in_boot(host, 50, move |world| world.start_guard(host)),
             Effect::Prepare(fence, goal) => {
-                let takes = self.latency();
-                self.schedule_in_run(host, takes, move |world| {
+                let delay = self.latency();
+                self.schedule_in_run(host, delay, move |world| {
                     let plan = world.prepare(host, goal);
                     world.update_agent(host, |agent| agent.machine.prepared(fence, plan));
                 });
@@ -312,13 +312,13 @@ impl World {
 
     fn ask_witness(&mut self, host: HostNo, fence: Fence, step: u32) {
         let result = self.witness(host);
-        let takes = self.latency();
+        let delay = self.latency();
         let node = &mut self.nodes[host];
-        node.history.is_ambiguous |= takes > 1000 || self.at < node.cut_off_until;
+        node.history.is_ambiguous |= delay > 1000 || self.at < node.cut_off_until;
         if result.is_ok() {
             node.history.witnessed = Some(node.running);
         }
-        self.schedule_in_run(host, takes, move |world| {
+        self.schedule_in_run(host, delay, move |world| {
             let now = world.now(host);
             world.update_agent(host, |agent| agent.machine.witnessed(fence, step, result, now));
         });

@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::World;
-use crate::{At, HostNo, gates::Moment};
+use crate::{SimTime, HostNo, gates::Moment};
 
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// The interval of status reports and deadline checks, in milliseconds.
@@ -29,7 +29,7 @@ pub(super) struct Cluster {
     /// With gates: when the leader planned last.
     pub(super) moment: Moment,
     is_plan_due: bool,
-    wake: At,
+    wake: SimTime,
 }
 
 impl Cluster {
@@ -99,8 +99,8 @@ impl World {
         let run = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
         let sender = run(self);
         let is_sent = self.reaches_leader(host);
-        let takes = if is_sent { self.latency() } else { TICK / 2 };
-        self.schedule(takes, move |world| {
+        let delay = if is_sent { self.latency() } else { TICK / 2 };
+        self.schedule(delay, move |world| {
             let is_alive = run(world) == sender;
             // A real agent enrols again after a late enrolment of an earlier run, which `world` covers.
             if is_sent && world.leader().is_some() && (is_alive || !matches!(act, Act::Enrol(_))) {
@@ -145,7 +145,7 @@ impl World {
     fn plan(&mut self) {
         let now = Timestamp(self.at);
         let leads = self.leader().is_some();
-        let poll = self.poll_sources().unwrap_or(At::MAX);
+        let poll = self.poll_sources().unwrap_or(SimTime::MAX);
         let Cluster { names, voters, leader, wake, .. } = &mut self.cluster;
         *wake = 0;
         let Some((leader, sightings)) = leader.as_mut().filter(|_| leads) else { return };

@@ -7,7 +7,7 @@ use model::{
 
 use super::World;
 use crate::{
-    At,
+    SimTime,
     clock::Clock,
     gates::{Action, Moment, Planning, add_gates, operator},
     invariants::{Applied, rollbacks},
@@ -57,7 +57,7 @@ impl World {
     }
 
     /// Returns when the leader has to poll again.
-    pub(super) fn poll_sources(&mut self) -> Option<At> {
+    pub(super) fn poll_sources(&mut self) -> Option<SimTime> {
         let (gates, (_, sightings)) = self.gates.as_mut().zip(self.cluster.leader.as_mut())?;
         self.cluster.moment = Moment { at: self.at, revision: self.fleet.revision, ..self.cluster.moment };
         gates.sources.poll(&self.fleet, sightings, CLOCK, self.cluster.moment)
@@ -76,8 +76,8 @@ impl World {
     pub(super) fn check_gated_entry(&mut self, before: Option<Fleet>, command: &Command, reply: &Reply) {
         let Some((gates, before)) = self.gates.as_mut().zip(before) else { return };
         let applied = Applied { before: &before, after: &self.fleet, command, act: &command.act, reply };
-        if let Err((promise, text)) = rollbacks::applied(&applied, |_| false)
-            .and_then(|()| gates.applied(&applied, self.cluster.moment, self.at))
+        if let Err((promise, text)) = rollbacks::on_entry(&applied, |_| false)
+            .and_then(|()| gates.on_entry(&applied, self.cluster.moment, self.at))
         {
             self.require(false, promise, || text);
         }

@@ -50,12 +50,12 @@ impl World {
             self.trace(|| format!("h{host} guard: {:?} {:?} {:?}", trial.stage, trial.fault, trial.damage));
             self.check_record(host, &trial);
             self.nodes[host].trial = Some(trial);
-            self.wrote(host);
+            self.after_write(host);
             self.wake_agent(host);
         }
         if let Some(action) = action {
-            let takes = self.rng.between(10, 300);
-            self.schedule_in_action(host, takes, move |world| world.perform(host, &action));
+            let delay = self.rng.between(10, 300);
+            self.schedule_in_action(host, delay, move |world| world.perform(host, &action));
         }
     }
 
@@ -73,7 +73,7 @@ impl World {
     fn perform(&mut self, host: HostNo, action: &Action) {
         let Some(trial) = self.nodes[host].trial.clone() else { return };
         self.check_action(host, &trial, action);
-        let mut takes = self.rng.between(10, 300);
+        let mut delay = self.rng.between(10, 300);
         let result = match action {
             Action::Reboot { .. } => return self.reboot(host),
             Action::RestartAgent => {
@@ -88,7 +88,7 @@ impl World {
             }
             Action::Activate(system) => {
                 if self.flaw_of(host, number(system)) == Some(Flaw::ActivationHangs) {
-                    takes = ms(ACTIVATE);
+                    delay = ms(ACTIVATE);
                 }
                 self.activate(host, number(system))
             }
@@ -104,8 +104,8 @@ impl World {
                 if fails { failed("the boot loader step failed") } else { ActionResult::Done }
             }
         };
-        self.wrote(host);
-        self.schedule_in_action(host, takes, move |world| world.step_guard(host, Some(result)));
+        self.after_write(host);
+        self.schedule_in_action(host, delay, move |world| world.step_guard(host, Some(result)));
     }
 
     fn activate(&mut self, host: HostNo, system: SystemNo) -> ActionResult {

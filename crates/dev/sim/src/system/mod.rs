@@ -28,7 +28,7 @@ use self::{
     scenario::{Crash, Scenario},
 };
 use crate::{
-    At, Rng, Coverage,
+    SimTime, Rng, Coverage,
     coverage::Group,
     gates::Gates,
     world::{Violation, RunResult},
@@ -40,8 +40,8 @@ const MAX_EVENTS: u64 = 1_000_000;
 type Task = Box<dyn FnOnce(&mut World)>;
 
 struct World {
-    at: At,
-    queue: BTreeMap<(At, u64), Task>,
+    at: SimTime,
+    queue: BTreeMap<(SimTime, u64), Task>,
     events: u64,
     rng: Rng,
     scenario: Scenario,

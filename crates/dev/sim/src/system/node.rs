@@ -16,7 +16,7 @@ use super::{
     scenario::{Crash, Flaw, SystemNo},
     service::Service,
 };
-use crate::{At, HostNo};
+use crate::{SimTime, HostNo};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Power {
@@ -31,7 +31,7 @@ pub(super) enum Power {
 pub(super) struct Node {
     pub(super) power: Power,
     pub(super) boot_id: String,
-    pub(super) booted_at: At,
+    pub(super) booted_at: SimTime,
     pub(super) kernel: usize,
     pub(super) running: SystemNo,
     pub(super) default: SystemNo,
@@ -44,8 +44,8 @@ pub(super) struct Node {
     pub(super) repaired: Vec<SystemNo>,
     /// It was switched by hand, and no trial has been kept since.
     pub(super) has_drifted: bool,
-    pub(super) cut_off_until: At,
-    pub(super) lock_busy_until: At,
+    pub(super) cut_off_until: SimTime,
+    pub(super) lock_busy_until: SimTime,
     pub(super) ledger: Ledger,
     pub(super) trial: Option<Trial>,
     pub(super) signal: Option<Signal>,
@@ -62,7 +62,7 @@ impl Node {
 }
 
 pub(super) fn host_number(host: &HostId) -> HostNo {
-    host.as_str()[1..].parse().expect("hosts are named by their number")
+    host.as_str()[1..].parse().expect("the host name should end in a number")
 }
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
         let host = self.nodes.len();
         let services = self.scenario.services.iter().map(|_| Service::default()).collect();
         self.nodes.push(Node { default: image, services, ..Node::default() });
-        self.cluster.names.push(format!("h{host}").parse().expect("a valid name"));
+        self.cluster.names.push(format!("h{host}").parse().expect("the name should be valid"));
         self.boot(host);
         host
     }
@@ -118,8 +118,8 @@ impl World {
 
     pub(super) fn reboot(&mut self, host: HostNo) {
         self.power_off(host, Power::Booting);
-        let takes = self.rng.between(1000, 5000);
-        self.schedule(takes, move |world| world.boot(host));
+        let delay = self.rng.between(1000, 5000);
+        self.schedule(delay, move |world| world.boot(host));
     }
 
     fn boot(&mut self, host: HostNo) {
@@ -147,8 +147,8 @@ impl World {
     }
 
     pub(super) fn switch(&mut self, host: HostNo, system: SystemNo) {
-        let traits = self.scenario.systems[system];
-        self.trace(|| format!("h{host} runs system {system}: {traits:?}"));
+        let spec = self.scenario.systems[system];
+        self.trace(|| format!("h{host} runs system {system}: {spec:?}"));
         self.nodes[host].running = system;
         match self.flaw(host) {
             Some(Flaw::Leftover) => self.nodes[host].has_leftover = true,
@@ -165,7 +165,7 @@ impl World {
     }
 
     /// Follows each durable write of a system change. The caller must check that its process has survived.
-    pub(super) fn wrote(&mut self, host: HostNo) {
+    pub(super) fn after_write(&mut self, host: HostNo) {
         let Some((left, crash)) = self.crashes.last_mut() else { return };
         if let Some(fewer) = left.checked_sub(1) {
             *left = fewer;
@@ -184,7 +184,7 @@ impl World {
         match crash {
             Crash::Power => {
                 let stage: Option<Stage> = self.nodes[host].trial.as_ref().map(|trial| trial.stage);
-                stage.iter().for_each(|stage| self.hit(super::checks::cut_label(stage)));
+                stage.iter().for_each(|stage| self.hit(super::checks::power_cut_label(stage)));
                 // Before the guard has run on the new kernel, this looks like a panic.
                 self.nodes[host].history.is_ambiguous |= stage == Some(Stage::Rebooting);
                 self.reboot(host);

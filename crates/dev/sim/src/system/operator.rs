@@ -15,7 +15,7 @@ use super::{
     scenario::{Crash, NEW_IMAGE, OLD_IMAGE, draw_policy, release},
 };
 use crate::{
-    At, HostNo,
+    SimTime, HostNo,
     gates::{self, Action},
 };
 
@@ -66,7 +66,7 @@ impl World {
                 let at = self.rng.below(end + 3000);
                 self.schedule(at, Self::draw_fault);
             }
-            // The last one comes first. The others follow closely, to hit the way back.
+            // Crashes are popped from the end. The later ones follow closely, so that they hit the revert.
             for writes in [8, 12, 40].into_iter().skip(self.rng.index(4)) {
                 let crash = *self.rng.pick(&[Crash::Power, Crash::Power, Crash::Guard, Crash::Agent]);
                 self.crashes.push((self.rng.below(writes), crash));
@@ -92,8 +92,8 @@ impl World {
         self.push(&ServiceName::system(), release);
         self.settle(self.at, |world| {
             let last = world.scenario.systems.len() - 1;
-            let has_it = world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
-            world.require(has_it, "settles", || "a good release did not reach every host".into());
+            let has_converged = world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
+            world.require(has_converged, "settles", || "a good release did not reach every host".into());
             world.is_done = true;
         });
     }
@@ -223,9 +223,9 @@ impl World {
         self.reboot(host);
     }
 
-    /// Does what the holds ask of an operator until the fleet is at rest, and then goes on with `next`.
-    fn settle(&mut self, since: At, next: fn(&mut Self)) {
-        if self.is_at_rest() {
+    /// Resolves holds as an operator would until the fleet is idle, and then calls `next`.
+    fn settle(&mut self, since: SimTime, next: fn(&mut Self)) {
+        if self.is_fleet_idle() {
             return next(self);
         }
         // Each wave may have to wait for a window.
@@ -284,7 +284,7 @@ impl World {
     fn remedies(&mut self) -> Vec<(ServiceName, Request)> {
         let mut requests = Vec::new();
         for (name, service) in &self.fleet.services {
-            let drained = self.fleet.declaring(name).filter(|(_, here)| here.parked.is_some());
+            let drained = self.fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
             requests.extend(drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })));
             requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
             let Some(active) = service.active() else { continue };
@@ -315,8 +315,8 @@ impl World {
         requests
     }
 
-    fn is_at_rest(&self) -> bool {
-        let rests = |host: HostNo| {
+    fn is_fleet_idle(&self) -> bool {
+        let is_host_idle = |host: HostNo| {
             let node = &self.nodes[host];
             let record = self.fleet.hosts.get(&self.cluster.names[host]);
             let mut services = record.iter().flat_map(|record| record.services.values());
@@ -333,6 +333,6 @@ impl World {
         self.cluster.is_idle
             && self.leader().is_some()
             && self.fleet.services.values().all(|service| service.active.is_none())
-            && (0..self.nodes.len()).all(|host| self.nodes[host].power == Power::Terminated || rests(host))
+            && (0..self.nodes.len()).all(|host| self.nodes[host].power == Power::Terminated || is_host_idle(host))
     }
 }

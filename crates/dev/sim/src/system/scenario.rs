@@ -92,7 +92,7 @@ pub(super) struct Scenario {
 
 pub(super) fn release(name: &str, migrates: bool) -> Release {
     Release {
-        id: name.parse().expect("a valid id"),
+        id: name.parse().expect("the release id should be valid"),
         source: String::new(),
         migrates,
         schema: None,
@@ -102,7 +102,7 @@ pub(super) fn release(name: &str, migrates: bool) -> Release {
 }
 
 pub(super) fn number(system: &str) -> SystemNo {
-    system.parse().expect("systems are named by their number")
+    system.parse().expect("the system name should be a number")
 }
 
 pub(super) fn draw_policy(rng: &mut Rng) -> Policy {
@@ -135,7 +135,7 @@ impl Scenario {
             kind: if rng.one_in(4) { Kind::Script } else { Kind::Nixos },
             hosts,
             voters,
-            services: services.map(|name| name.parse().expect("a valid name")).collect(),
+            services: services.map(|name| name.parse().expect("the name should be valid")).collect(),
             always_drains: !rng.one_in(3),
             has_faults: !rng.one_in(4),
             slow_messages: *rng.pick(&[0, 0, 20, 100]),

@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{World, scenario::Flaw};
-use crate::{At, HostNo, ServiceNo};
+use crate::{SimTime, HostNo, ServiceNo};
 
 /// The balancer's deregistration delay, in milliseconds.
 const DRAIN: u64 = 200;
@@ -24,9 +24,9 @@ const CALL: u64 = 60;
 pub(super) struct Service {
     pub(super) ledger: Ledger,
     /// With the time of its start.
-    pub(super) process: Option<(ReleaseId, Fence, At)>,
+    pub(super) process: Option<(ReleaseId, Fence, SimTime)>,
     /// The balancer's requests end at this time; never while it is registered.
-    pub(super) requests_until: At,
+    pub(super) requests_until: SimTime,
     staged: BTreeSet<ReleaseId>,
     migration: Option<(ReleaseId, MigrationRun)>,
     fence: Option<Fence>,
@@ -68,7 +68,7 @@ impl Service {
         &mut self,
         fence: Fence,
         release: Option<ReleaseId>,
-        at: At,
+        at: SimTime,
     ) -> Result<Observation, Denied> {
         if let Some(newest) = self.fence.filter(|newest| fence < *newest) {
             return Err(Denied::Stale { newest });
@@ -82,10 +82,10 @@ impl Service {
         Ok(self.observe())
     }
 
-    fn health(&self, is_healthy: bool, at: At) -> TargetHealth {
+    fn health(&self, is_healthy: bool, at: SimTime) -> TargetHealth {
         match self.requests_until {
-            At::MAX if is_healthy => TargetHealth::InService,
-            At::MAX => TargetHealth::Unhealthy { reason: String::new() },
+            SimTime::MAX if is_healthy => TargetHealth::InService,
+            SimTime::MAX => TargetHealth::Unhealthy { reason: String::new() },
             until if at < until => TargetHealth::Draining,
             _ => TargetHealth::Absent,
         }
@@ -95,7 +95,7 @@ impl Service {
 /// The agent's part of a service.
 pub(super) struct Driver {
     machine: Host,
-    wake: At,
+    wake: SimTime,
     /// The last [`Event::Suspend`] of this run.
     pub(super) suspension: Option<Option<Fence>>,
 }
@@ -151,8 +151,8 @@ impl World {
                 if let Event::Started { result: Ok(seen), .. } | Event::Stopped { result: Ok(seen), .. } =
                     &answer
                 {
-                    let news = Event::ProcessChanged(seen.clone());
-                    self.schedule_in_run(host, CALL, move |world| world.feed(host, service, news));
+                    let changed = Event::ProcessChanged(seen.clone());
+                    self.schedule_in_run(host, CALL, move |world| world.feed(host, service, changed));
                 }
                 self.schedule_in_run(host, CALL, move |world| world.feed(host, service, answer));
             }
@@ -162,10 +162,10 @@ impl World {
     fn call(&mut self, host: HostNo, service: ServiceNo, effect: Effect) -> Option<Event> {
         let at = self.at;
         let is_healthy = self.is_healthy(host, service);
-        let here = &mut self.nodes[host].services[service];
+        let local = &mut self.nodes[host].services[service];
         Some(match effect {
             Effect::Persist(ledger) => {
-                here.ledger = *ledger;
+                local.ledger = *ledger;
                 return None;
             }
             Effect::Propose { id, report } => {
@@ -173,13 +173,13 @@ impl World {
                 return None;
             }
             Effect::Log(_) | Effect::Beside(_) | Effect::Only(..) => return None,
-            Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(here.observe()) },
+            Effect::Observe { ticket } => Event::Observed { ticket, result: Ok(local.observe()) },
             Effect::QueryStanding { ticket, .. } => {
-                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(here.health(is_healthy, at)) }
+                Event::StandingRead { ticket, age: Duration::ZERO, result: Ok(local.health(is_healthy, at)) }
             }
-            Effect::QueryStaged { ticket } => Event::StagedRead { ticket, result: Ok(here.staged.clone()) },
+            Effect::QueryStaged { ticket } => Event::StagedRead { ticket, result: Ok(local.staged.clone()) },
             Effect::Stage { ticket, release, .. } => {
-                here.staged.insert(release.id);
+                local.staged.insert(release.id);
                 Event::StageEnded { ticket, result: Ok(()) }
             }
             Effect::Collect { ticket, .. } => Event::Collected { ticket, result: Ok(Vec::new()) },
@@ -187,18 +187,18 @@ impl World {
                 Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
             }
             Effect::Leave { ticket, .. } => {
-                here.requests_until = here.requests_until.min(at + DRAIN);
+                local.requests_until = local.requests_until.min(at + DRAIN);
                 Event::Left { ticket, result: Ok(Some(Duration::from_millis(DRAIN))) }
             }
             Effect::Join { ticket } => {
-                here.requests_until = At::MAX;
+                local.requests_until = SimTime::MAX;
                 Event::Joined { ticket, result: Ok(()) }
             }
             Effect::Stop { ticket, fence, .. } => {
-                Event::Stopped { ticket, result: here.set_process(fence, None, at) }
+                Event::Stopped { ticket, result: local.set_process(fence, None, at) }
             }
             Effect::VerifyAndStart { ticket, fence, release } => {
-                Event::Started { ticket, result: here.set_process(fence, Some(release.id), at) }
+                Event::Started { ticket, result: local.set_process(fence, Some(release.id), at) }
             }
             Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
             Effect::Probe { ticket } => {
@@ -209,8 +209,8 @@ impl World {
                 Event::MigrateCalled { ticket, result: Ok(self.migrate(host, service, fence, release.id)) }
             }
             Effect::StopMigration { ticket, .. } => {
-                here.end_migration(Exit::Signal(15));
-                Event::MigrationStopped { ticket, result: Ok(here.observe()) }
+                local.end_migration(Exit::Signal(15));
+                Event::MigrationStopped { ticket, result: Ok(local.observe()) }
             }
             Effect::ReadTail { ticket, .. } => Event::TailRead { ticket, result: Ok(String::new()) },
         })
@@ -234,11 +234,11 @@ impl World {
                 self.hit("migration");
                 self.nodes[host].services[service].migration =
                     Some((release, MigrationRun::Running { fence, pid: 2 }));
-                let takes = self.rng.between(100, 4000);
-                self.schedule_in_boot(host, takes, move |world| {
-                    let here = &mut world.nodes[host].services[service];
-                    here.end_migration(Exit::Code(0));
-                    let event = Event::ProcessChanged(here.observe());
+                let delay = self.rng.between(100, 4000);
+                self.schedule_in_boot(host, delay, move |world| {
+                    let local = &mut world.nodes[host].services[service];
+                    local.end_migration(Exit::Code(0));
+                    let event = Event::ProcessChanged(local.observe());
                     world.feed(host, service, event);
                 });
             }

@@ -8,15 +8,15 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{Origin, SimEvent, Keeper, SPOTS, World, jobs::JobAgent};
-use crate::{At, HostNo, clock::Clock};
+use super::{Origin, SimEvent, Keeper, MAX_INSTANCES, World, jobs::JobAgent};
+use crate::{SimTime, HostNo, clock::Clock};
 
 /// The time between a host's status reports to the leader.
 const SIGHTING_INTERVAL_MS: u64 = 1_000;
 /// The delay between enrolment attempts, in milliseconds.
-const ENROL_PAUSE: u64 = 500;
+const ENROL_RETRY_MS: u64 = 500;
 /// The delay after a refused enrolment, in milliseconds.
-const REFUSED_PAUSE: u64 = 5_000;
+const REFUSED_RETRY_MS: u64 = 5_000;
 
 /// A simulated host.
 pub(crate) struct HostSim {
@@ -38,20 +38,20 @@ pub(crate) struct HostSim {
     pub(crate) lag_ms: u64,
     pub(crate) power: bool,
     /// When a leader last heard from it.
-    pub(crate) heard: Option<At>,
+    pub(crate) heard: Option<SimTime>,
     pub(crate) boots: u64,
     /// It is permanently gone.
     pub(crate) terminated: bool,
     /// An operator reports the termination, instead of the cloud.
     pub(crate) removed: bool,
     /// A delivery of the committed state is scheduled.
-    pub(crate) learning: bool,
+    pub(crate) is_delivery_pending: bool,
     /// The number of effects until its agent crashes, and the downtime in milliseconds.
     pub(crate) planned_crash: Option<(u32, u64)>,
     pub(crate) disks: Vec<Disk>,
     /// Releases that were ever staged here, for each service.
     pub(crate) ever_staged: Vec<std::collections::BTreeSet<ReleaseId>>,
-    pub(crate) keepers: Vec<[Keeper; SPOTS]>,
+    pub(crate) keepers: Vec<[Keeper; MAX_INSTANCES]>,
     /// For each service, the number of active faults that prevent probes.
     pub(crate) probe_faults: Vec<u32>,
     /// For each service, the number of active configuration errors.
@@ -59,7 +59,7 @@ pub(crate) struct HostSim {
     /// The state of the stale member that it follows, if any.
     pub(crate) behind: Option<Arc<Fleet>>,
     /// When a keeper last lost its record, or a change ended without its process running.
-    pub(crate) disturbed: At,
+    pub(crate) disturbed: SimTime,
     /// Set during a rebuild: the delay from its boot until an operator removes its predecessor.
     pub(crate) rebuilt: Option<u64>,
     /// The proposal that removes its predecessor.
@@ -99,7 +99,7 @@ pub(crate) struct Agent {
 pub(crate) struct Machine {
     pub(crate) host: Host,
     /// The time of its queued deadline event.
-    pub(super) wake_at: Option<At>,
+    pub(super) wake_at: Option<SimTime>,
     /// Events that arrived while it was frozen.
     pub(crate) waiting: Vec<Event>,
 }
@@ -108,7 +108,7 @@ impl World {
     /// Adds a host that has not enrolled yet.
     pub(crate) fn add_host(&mut self) {
         let number = self.hosts.len();
-        let name: HostId = format!("h{number}").parse().unwrap_or_else(|_| unreachable!("a valid name"));
+        let name: HostId = format!("h{number}").parse().unwrap_or_else(|_| unreachable!("the name should be valid"));
         let drift = self.scenario.noise.drift;
         let rate = self.rng.between(1000 - drift, 1000 + drift);
         let offset = self.rng.below(10_000_000);
@@ -132,7 +132,7 @@ impl World {
             boots: 1,
             terminated: false,
             removed: false,
-            learning: false,
+            is_delivery_pending: false,
             planned_crash: None,
             disks: vec![Disk::default(); services],
             ever_staged: vec![std::collections::BTreeSet::new(); services],
@@ -151,25 +151,25 @@ impl World {
     }
 
     pub(super) fn start_agent(&mut self, host: HostNo) {
-        let here = &self.hosts[host];
-        if here.agent.is_some() || !here.power || here.terminated {
+        let node = &self.hosts[host];
+        if node.agent.is_some() || !node.power || node.terminated {
             return;
         }
-        if here.disk_full > 0 {
+        if node.disk_full > 0 {
             // With a full disk, the agent exits at once and is restarted.
             return self.schedule(2000, SimEvent::Start { host });
         }
         let machines = (0..self.services.len())
             .map(|service| Machine {
-                host: Host::new(self.setup(host, service), here.disks[service].ledger.clone()),
+                host: Host::new(self.setup(host, service), node.disks[service].ledger.clone()),
                 wake_at: None,
                 waiting: Vec::new(),
             })
             .collect();
-        let here = &mut self.hosts[host];
-        here.runs += 1;
-        here.learning = false;
-        here.agent = Some(Agent {
+        let node = &mut self.hosts[host];
+        node.runs += 1;
+        node.is_delivery_pending = false;
+        node.agent = Some(Agent {
             machines,
             enrolled: false,
             enrolled_in: Revision(0),
@@ -178,7 +178,7 @@ impl World {
             view: None,
             jobs: JobAgent::default(),
         });
-        let run = here.runs;
+        let run = node.runs;
         self.trace(|| format!("the agent of h{host} starts (run {run})"));
         for service in 0..self.services.len() {
             self.deliver(host, service, run, Event::Booted);
@@ -199,8 +199,8 @@ impl World {
 
     /// Retries a refused enrolment, because the previous host with this name may have been removed.
     pub(super) fn retry_enrolment(&mut self, host: HostNo, run: u64) {
-        let here = &self.hosts[host];
-        if here.runs == run && here.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled) {
+        let node = &self.hosts[host];
+        if node.runs == run && node.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled) {
             self.enrol(host);
         }
     }
@@ -223,10 +223,10 @@ impl World {
                 };
                 (name.clone(), declaration)
             });
-        let here = &self.hosts[host];
+        let node = &self.hosts[host];
         let enrolment = Enrolment {
-            host: here.name.clone(),
-            state: here.state.clone(),
+            host: node.name.clone(),
+            state: node.state.clone(),
             address: ([10, 0, 0, u8::try_from(host % 250).unwrap_or(0)], 7100).into(),
             zone: self.zone(host),
             declares: declares.collect(),
@@ -259,7 +259,7 @@ impl World {
         self.schedule(0, SimEvent::SendProposal { host, run, proposal });
     }
 
-    pub(super) fn answered(&mut self, proposal: usize, run: u64) {
+    pub(super) fn on_reply(&mut self, proposal: usize, run: u64) {
         let host = self.proposals[proposal].host;
         let origin = self.proposals[proposal].origin;
         if self.proposals[proposal].done || self.hosts[host].runs != run {
@@ -280,7 +280,7 @@ impl World {
         let Some(reply) = self.proposals[proposal].reply.clone() else { return };
         match origin {
             Origin::Machine { service, id } => {
-                let took = self.took(proposal);
+                let took = self.proposal_age(proposal);
                 let answer = match reply {
                     Reply::Refused(refusal) => Answer::Refused(refusal.to_string()),
                     _ => Answer::Accepted,
@@ -292,10 +292,10 @@ impl World {
                 agent.enrolling = false;
                 agent.enrolled = !matches!(reply, Reply::Refused(_));
                 if !agent.enrolled {
-                    return self.schedule(REFUSED_PAUSE, SimEvent::RetryEnrolment { host, run });
+                    return self.schedule(REFUSED_RETRY_MS, SimEvent::RetryEnrolment { host, run });
                 }
                 agent.enrolled_in = self.proposals[proposal].revision;
-                self.schedule(1, SimEvent::Learn { host });
+                self.schedule(1, SimEvent::DeliverState { host });
             }
             Origin::Job => self.on_job_reply(host, proposal, &reply),
             Origin::Person { .. } | Origin::Detached => (),
@@ -303,33 +303,33 @@ impl World {
     }
 
     /// Delivers the committed state to a host.
-    pub(super) fn learn(&mut self, host: HostNo) {
-        self.hosts[host].learning = false;
+    pub(super) fn deliver_state(&mut self, host: HostNo) {
+        self.hosts[host].is_delivery_pending = false;
         if self.hosts[host].agent.is_none() {
             return;
         }
         let reaches_leader = self.leader().is_some_and(|leader| self.are_connected(host, leader));
         if !reaches_leader {
-            self.hosts[host].learning = true;
-            return self.schedule(300, SimEvent::Learn { host });
+            self.hosts[host].is_delivery_pending = true;
+            return self.schedule(300, SimEvent::DeliverState { host });
         }
-        let old = self.behind(host);
+        let old = self.stale_state(host);
         if old.is_some() {
             // It asks another member in a while.
-            self.hosts[host].learning = true;
-            self.schedule(500, SimEvent::Learn { host });
+            self.hosts[host].is_delivery_pending = true;
+            self.schedule(500, SimEvent::DeliverState { host });
         }
         let fleet = old.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
-        let mine = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
+        let is_own_record = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
         // Below level 5, the fleet has dropped `beside_fallback` and `jobs = false`.
         let mut recorded =
             fleet.hosts.get(&self.hosts[host].name).into_iter().flat_map(|record| &record.services);
         let is_key_unknown = assignment.level >= model::fleet::LEVEL_5
-            && recorded.any(|(name, here)| {
+            && recorded.any(|(name, host_service)| {
                 let Some(service) = self.service_number(name) else { return false };
-                (self.scenario.service(service).beside_fallback && !here.declaration.beside_fallback)
-                    || (self.jobs.opted_out.contains(&(host, service)) && !here.declaration.declines_jobs)
+                (self.scenario.service(service).beside_fallback && !host_service.declaration.beside_fallback)
+                    || (self.jobs.opted_out.contains(&(host, service)) && !host_service.declaration.declines_jobs)
             });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -344,14 +344,14 @@ impl World {
             && (assignment.needs_enrolment(&proposer, agent.enrolled_in)
                 || is_hook_unknown
                 || is_key_unknown);
-        if assignment.enrolled && mine && needs_enrolment {
+        if assignment.enrolled && is_own_record && needs_enrolment {
             self.enrol(host);
         }
         let Some(agent) = &mut self.hosts[host].agent else { return };
-        if !assignment.enrolled || !mine {
+        if !assignment.enrolled || !is_own_record {
             if !agent.enrolling && !self.hosts[host].terminated {
-                self.schedule(ENROL_PAUSE, SimEvent::Learn { host });
-                self.hosts[host].learning = true;
+                self.schedule(ENROL_RETRY_MS, SimEvent::DeliverState { host });
+                self.hosts[host].is_delivery_pending = true;
                 self.enrol_again(host, &fleet);
             }
             return;
@@ -361,13 +361,13 @@ impl World {
     }
 
     /// The stale member's state, if that member answers this time.
-    fn behind(&mut self, host: HostNo) -> Option<Arc<Fleet>> {
-        let here = &self.hosts[host];
+    fn stale_state(&mut self, host: HostNo) -> Option<Arc<Fleet>> {
+        let node = &self.hosts[host];
         let knows = |fleet: &&Arc<Fleet>| {
-            let known = fleet.hosts.get(&here.name);
-            known.is_some_and(|known| known.departed.is_none() && known.state == here.state)
+            let known = fleet.hosts.get(&node.name);
+            known.is_some_and(|known| known.departed.is_none() && known.state == node.state)
         };
-        let old = here.behind.as_ref().filter(knows).cloned()?;
+        let old = node.behind.as_ref().filter(knows).cloned()?;
         self.rng.one_in(2).then_some(old)
     }
 
@@ -389,16 +389,16 @@ impl World {
         let run = self.hosts[host].runs;
         for service in 0..self.services.len() {
             let name = self.services[service].clone();
-            if let Some(mine) = assignment.services.remove(&name) {
-                let event = Event::Assigned { revision: assignment.revision, assignment: Box::new(mine) };
+            if let Some(assigned) = assignment.services.remove(&name) {
+                let event = Event::Assigned { revision: assignment.revision, assignment: Box::new(assigned) };
                 self.deliver(host, service, run, event);
             }
         }
     }
 
     pub(super) fn send_sighting(&mut self, host: HostNo, run: u64) {
-        let here = &self.hosts[host];
-        if here.runs != run || here.agent.is_none() {
+        let node = &self.hosts[host];
+        if node.runs != run || node.agent.is_none() {
             return;
         }
         self.schedule(SIGHTING_INTERVAL_MS, SimEvent::SendSighting { host, run });

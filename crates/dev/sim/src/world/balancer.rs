@@ -4,8 +4,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use model::host::TargetHealth;
 
-use super::{SimEvent, SPOTS, Spot, World};
-use crate::{At, ServiceNo, scenario::Defect};
+use super::{SimEvent, MAX_INSTANCES, Instance, World};
+use crate::{SimTime, ServiceNo, scenario::Defect};
 
 /// The maximum age of a stale answer.
 const HISTORY_MS: u64 = 5_000;
@@ -15,7 +15,7 @@ const CHECK_DELAY_MS: (u64, u64) = (50, 1_500);
 /// One balancer, with a target for each instance and side of each host.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Balancer {
-    pub(crate) targets: Vec<[Target; SPOTS]>,
+    pub(crate) targets: Vec<[Target; MAX_INSTANCES]>,
     pub(crate) throttled: u32,
     pub(crate) slow: u32,
     pub(crate) answers_lost: u32,
@@ -32,13 +32,13 @@ pub(crate) struct Target {
     /// The number of deregistrations. Each cancels earlier registrations that are still delayed.
     pub(crate) leaves: u64,
     /// When it was last deregistered.
-    pub(crate) left: At,
+    pub(crate) left: SimTime,
     /// The start of its current period in service.
-    pub(crate) in_service_since: Option<At>,
+    pub(crate) in_service_since: Option<SimTime>,
     /// When it first got requests after its last registration.
-    pub(crate) first_in_service: Option<At>,
+    pub(crate) first_in_service: Option<SimTime>,
     /// Its recent states, each with its start time.
-    history: VecDeque<(At, TargetHealth)>,
+    history: VecDeque<(SimTime, TargetHealth)>,
     is_check_pending: bool,
 }
 
@@ -48,13 +48,13 @@ pub(crate) enum Registration {
     Absent,
     Registered,
     /// Requests in flight continue until this time.
-    Draining(At),
+    Draining(SimTime),
 }
 
 impl World {
     /// The target's real state.
-    pub(crate) fn standing(&self, spot: Spot) -> TargetHealth {
-        let target = self.target(spot);
+    pub(crate) fn standing(&self, instance: Instance) -> TargetHealth {
+        let target = self.target(instance);
         match (target.registration, target.last_check) {
             (Registration::Absent, _) => TargetHealth::Absent,
             (Registration::Draining(until), _) if until <= self.at => TargetHealth::Absent,
@@ -66,19 +66,19 @@ impl World {
     }
 
     /// The state that the API reports, which may be stale.
-    pub(crate) fn reported_health(&self, spot: Spot) -> TargetHealth {
-        let balancer = &self.balancers[spot.service];
+    pub(crate) fn reported_health(&self, instance: Instance) -> TargetHealth {
+        let balancer = &self.balancers[instance.service];
         let then = self.at.saturating_sub(balancer.stale);
         if balancer.stale == 0 {
-            return self.standing(spot);
+            return self.standing(instance);
         }
-        let history = self.target(spot).history.iter().rev().find(|(at, _)| *at <= then);
-        history.map_or_else(|| self.standing(spot), |(_, was)| was.clone())
+        let history = self.target(instance).history.iter().rev().find(|(at, _)| *at <= then);
+        history.map_or_else(|| self.standing(instance), |(_, was)| was.clone())
     }
 
     /// The combined state of several targets: the worst, unless all agree.
-    pub(super) fn combined_health(&self, spots: &[Spot]) -> TargetHealth {
-        let all: Vec<_> = spots.iter().map(|spot| self.reported_health(*spot)).collect();
+    pub(super) fn combined_health(&self, instances: &[Instance]) -> TargetHealth {
+        let all: Vec<_> = instances.iter().map(|instance| self.reported_health(*instance)).collect();
         let unhealthy = all.iter().find(|one| matches!(one, TargetHealth::Unhealthy { .. }));
         let have_left = all.iter().all(|one| matches!(one, TargetHealth::Absent | TargetHealth::Draining));
         match unhealthy.or(all.first().filter(|first| all.iter().all(|one| one == *first))) {
@@ -89,36 +89,36 @@ impl World {
     }
 
     /// Whether it sends requests to this host.
-    pub(crate) fn routes(&self, spot: Spot) -> bool {
-        self.standing(spot) == TargetHealth::InService
+    pub(crate) fn routes(&self, instance: Instance) -> bool {
+        self.standing(instance) == TargetHealth::InService
     }
 
-    pub(super) fn register(&mut self, spot: Spot) {
-        if self.target(spot).registration == Registration::Registered {
+    pub(super) fn register(&mut self, instance: Instance) {
+        if self.target(instance).registration == Registration::Registered {
             return;
         }
-        self.set_registration(spot, Registration::Registered);
-        self.schedule_health_check(spot);
+        self.set_registration(instance, Registration::Registered);
+        self.schedule_health_check(instance);
     }
 
     /// Completes a delayed registration, unless the target has left meanwhile.
-    pub(super) fn register_late(&mut self, spot: Spot, leaves: u64) {
-        if self.target(spot).leaves == leaves {
-            self.register(spot);
+    pub(super) fn register_late(&mut self, instance: Instance, leaves: u64) {
+        if self.target(instance).leaves == leaves {
+            self.register(instance);
         }
     }
 
-    pub(super) fn deregister(&mut self, spot: Spot) {
-        self.target_mut(spot).leaves += 1;
-        if self.target(spot).registration != Registration::Registered {
+    pub(super) fn deregister(&mut self, instance: Instance) {
+        self.target_mut(instance).leaves += 1;
+        if self.target(instance).registration != Registration::Registered {
             return;
         }
-        let drain = self.drain_of(spot.service);
-        self.target_mut(spot).left = self.at;
-        self.set_registration(spot, Registration::Draining(self.at + drain));
+        let drain = self.drain_time(instance.service);
+        self.target_mut(instance).left = self.at;
+        self.set_registration(instance, Registration::Draining(self.at + drain));
     }
 
-    fn drain_of(&self, service: ServiceNo) -> u64 {
+    fn drain_time(&self, service: ServiceNo) -> u64 {
         self.balancers[service].drains.unwrap_or(self.scenario.service(service).drain.ms())
     }
 
@@ -127,34 +127,34 @@ impl World {
     pub(super) fn reported_drain(&self, service: ServiceNo) -> Option<Duration> {
         let usual = self.scenario.service(service).drain.ms();
         match usual % 4 {
-            0 => Some(Duration::from_millis(self.drain_of(service))),
+            0 => Some(Duration::from_millis(self.drain_time(service))),
             1 => Some(Duration::from_millis(usual)),
             _ => None,
         }
     }
 
     /// Drops a target, as if it had been deregistered externally.
-    pub(super) fn lose(&mut self, spot: Spot) {
-        if self.target(spot).registration == Registration::Registered {
-            self.set_registration(spot, Registration::Absent);
+    pub(super) fn drop_target(&mut self, instance: Instance) {
+        if self.target(instance).registration == Registration::Registered {
+            self.set_registration(instance, Registration::Absent);
         }
     }
 
-    fn set_registration(&mut self, spot: Spot, registration: Registration) {
-        let target = self.target_mut(spot);
+    fn set_registration(&mut self, instance: Instance, registration: Registration) {
+        let target = self.target_mut(instance);
         target.registration = registration;
         target.last_check = None;
         if registration == Registration::Registered {
             target.first_in_service = None;
         }
-        self.trace(|| format!("balancer: {spot} is {registration:?}"));
-        self.record_health(spot);
+        self.trace(|| format!("balancer: {instance} is {registration:?}"));
+        self.record_health(instance);
     }
 
-    fn record_health(&mut self, spot: Spot) {
+    fn record_health(&mut self, instance: Instance) {
         let at = self.at;
-        let now = self.standing(spot);
-        let target = self.target_mut(spot);
+        let now = self.standing(instance);
+        let target = self.target_mut(instance);
         if now == TargetHealth::InService {
             target.in_service_since.get_or_insert(at);
             target.first_in_service.get_or_insert(at);
@@ -165,34 +165,34 @@ impl World {
             target.history.pop_front();
         }
         target.history.push_back((at, now));
-        self.check_traffic(spot);
+        self.check_traffic(instance);
     }
 
     /// Schedules a health check, unless one is pending.
-    pub(super) fn schedule_health_check(&mut self, spot: Spot) {
-        let target = self.target_mut(spot);
+    pub(super) fn schedule_health_check(&mut self, instance: Instance) {
+        let target = self.target_mut(instance);
         if target.is_check_pending || target.registration != Registration::Registered {
             return;
         }
         target.is_check_pending = true;
         let (min, max) = CHECK_DELAY_MS;
         let after = self.rng.between(min, max);
-        self.schedule(after, SimEvent::Check { spot });
+        self.schedule(after, SimEvent::Check { instance });
     }
 
-    pub(super) fn check(&mut self, spot: Spot) {
+    pub(super) fn run_health_check(&mut self, instance: Instance) {
         let fails_check = self
-            .keeper(spot)
+            .keeper(instance)
             .process()
-            .is_some_and(|process| self.defect(spot, &process.release) == Some(Defect::FailsBalancerCheck));
-        let healthy = self.serves(spot) && !fails_check;
-        let target = self.target_mut(spot);
+            .is_some_and(|process| self.defect(instance, &process.release) == Some(Defect::FailsBalancerCheck));
+        let healthy = self.serves(instance) && !fails_check;
+        let target = self.target_mut(instance);
         target.is_check_pending = false;
         if target.registration != Registration::Registered || target.last_check == Some(healthy) {
             return;
         }
         target.last_check = Some(healthy);
-        self.trace(|| format!("balancer: {spot} is found {}", if healthy { "healthy" } else { "unhealthy" }));
-        self.record_health(spot);
+        self.trace(|| format!("balancer: {instance} is found {}", if healthy { "healthy" } else { "unhealthy" }));
+        self.record_health(instance);
     }
 }

@@ -102,7 +102,7 @@ impl World {
     pub(super) fn push_again(&mut self, service: ServiceNo) {
         let last = self.pushed.iter().rev().find(|pushed| pushed.service == service);
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
-        let release = self.traits(service, &release).release();
+        let release = self.release_spec(service, &release).release();
         let policy = self.lacks_policy(service).then(|| self.scenario.service(service).policies[0].clone());
         self.ask(
             service,
@@ -149,9 +149,9 @@ impl World {
     /// An operator breaks the slot that the status shows now.
     pub(super) fn break_slot(&mut self, service: ServiceNo, host: HostNo) {
         let name = self.hosts[host].name.clone();
-        let here =
+        let host_service =
             self.fleet.hosts.get(&name).and_then(|record| record.services.get(&self.services[service]));
-        if let Some(fence) = here.and_then(|here| here.change.as_ref()).map(|change| change.fence) {
+        if let Some(fence) = host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence) {
             self.ask_after_delay(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
         }
     }
@@ -206,19 +206,19 @@ impl World {
     }
 
     /// An operator removes the predecessor of a rebuilt host.
-    pub(super) fn remove_old(&mut self, host: HostNo) {
-        let here = &self.hosts[host];
-        let known = self.fleet.hosts.get(&here.name);
-        if !known.is_some_and(|known| known.departed.is_none() && known.state != here.state) {
+    pub(super) fn remove_predecessor(&mut self, host: HostNo) {
+        let node = &self.hosts[host];
+        let known = self.fleet.hosts.get(&node.name);
+        if !known.is_some_and(|known| known.departed.is_none() && known.state != node.state) {
             return;
         }
         // A second request while the first is pending would remove the new host.
-        let asked = here.removal.and_then(|proposal| self.proposals.get(proposal));
+        let asked = node.removal.and_then(|proposal| self.proposals.get(proposal));
         if asked.is_some_and(|proposal| !proposal.done) {
             return;
         }
         let by = Operator::new("ann", "it was built anew");
-        let act = Act::Depart { host: here.name.clone(), evidence: Evidence::Removed(by) };
+        let act = Act::Depart { host: node.name.clone(), evidence: Evidence::Removed(by) };
         self.hosts[host].removal = Some(self.proposals.len());
         self.send_as_client(act, None);
     }

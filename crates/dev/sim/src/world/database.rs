@@ -1,4 +1,4 @@
-//! The operators of a shared database: their pushes and restores, and how they end its holds when the faults are over.
+//! Operator actions on a shared database: pushes, restores, and resolving its holds once the faults end.
 
 use model::{
     Policy, Release, ReleaseId,
@@ -6,21 +6,21 @@ use model::{
     planner::{Hold, Why},
 };
 
-use super::{Spot, World, settling::ROUND};
+use super::{Instance, World, settling::ROUND};
 use crate::{ServiceNo, scenario::Millis};
 
 /// The operator gives up on blocked rollouts once in this many rounds.
 const GIVE_UP_ROUNDS: u64 = 4;
 
 impl World {
-    pub(crate) fn known(&self, service: ServiceNo) -> Option<&Service> {
+    pub(crate) fn service_record(&self, service: ServiceNo) -> Option<&Service> {
         self.fleet.services.get(&self.services[service])
     }
 
     /// Whether the fleet has yet to learn that the service shares the database. Each push then brings the policy.
     pub(super) fn lacks_policy(&self, service: ServiceNo) -> bool {
         self.scenario.database.is_some()
-            && self.known(service).is_none_or(|it| it.policy == Policy::default())
+            && self.service_record(service).is_none_or(|it| it.policy == Policy::default())
     }
 
     pub(super) fn deploy(&mut self, services: &[ServiceNo], release: usize, downtime: bool) {
@@ -39,10 +39,10 @@ impl World {
     /// The database itself is restored at the moment when the fleet accepts this.
     pub(super) fn restore(&mut self, service: ServiceNo) {
         let previous =
-            self.known(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
+            self.service_record(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
         let Some(generation) = previous.map(Release::generation) else { return };
         let newest = self
-            .known(service)
+            .service_record(service)
             .and_then(|it| it.active().map_or(it.last_completed(), |it| it.target.as_ref()));
         // Chosen by the time, so that the seed's other draws stay the same.
         let undo =
@@ -51,12 +51,12 @@ impl World {
     }
 
     /// The duration and exit code of a program that starts now.
-    pub(super) fn draw_task_result(&mut self, task: Task, spot: Spot, release: &ReleaseId) -> (Millis, i32) {
-        if task == Task::Migrate && self.is_database_away(release) {
+    pub(super) fn draw_task_result(&mut self, task: Task, instance: Instance, release: &ReleaseId) -> (Millis, i32) {
+        if task == Task::Migrate && self.draw_database_outage(release) {
             return (Millis(500), 1);
         }
         if task == Task::Migrate {
-            return self.traits(spot.service, release).migrates_on(spot.host);
+            return self.release_spec(instance.service, release).migrates_on(instance.host);
         }
         let failing = self.scenario.database.as_ref().map_or(0, |database| database.failing);
         let takes = Millis(*self.rng.pick(&[0, 500, 5000]));
@@ -75,7 +75,7 @@ impl World {
     pub(super) fn resolve_database_holds(&mut self) {
         let round = self.at / ROUND;
         for service in 0..self.services.len() {
-            let Some(known) = self.known(service) else { continue };
+            let Some(known) = self.service_record(service) else { continue };
             let mut requests = Vec::new();
             let mut is_blocked = false;
             for hold in self.holds(service) {
@@ -121,7 +121,7 @@ impl World {
     /// Whether the completed release does not fit the database, and a hold says so.
     pub(super) fn awaits_newer_release(&self, service: ServiceNo) -> bool {
         self.is_held(service)
-            && self.known(service).is_some_and(|known| {
+            && self.service_record(service).is_some_and(|known| {
                 known.last_completed().is_some_and(|last| {
                     !known.allows(last)
                         || known.is_ahead(last)
@@ -135,7 +135,7 @@ impl World {
     pub(super) fn is_database_settled(&self) -> bool {
         self.scenario.database.is_none()
             || (0..self.services.len()).all(|service| {
-                self.known(service).is_none_or(|known| {
+                self.service_record(service).is_none_or(|known| {
                     let is_due = known
                         .contract
                         .as_ref()
@@ -146,7 +146,7 @@ impl World {
     }
 }
 
-/// Waiting for another service or a job must end by itself, so that services that wait for each other are found.
+/// A wait for another service or a job must end without an operator, so that deadlocks are detected.
 fn needs_operator(why: &Why) -> bool {
     matches!(why, Why::Blocked { obstacle } | Why::Misfit { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. } | Obstacle::JobRunning { .. }))
 }

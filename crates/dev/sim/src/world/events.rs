@@ -5,7 +5,7 @@ use model::{
     host::{Effect, Event, ReportId},
 };
 
-use super::Spot;
+use super::Instance;
 use crate::{HostNo, ServiceNo};
 
 /// An event in the simulator's queue.
@@ -28,7 +28,7 @@ pub(crate) enum SimEvent {
     /// The reply reaches the proposer.
     Answered { proposal: usize, run: u64 },
     /// A host receives the committed state.
-    Learn { host: HostNo },
+    DeliverState { host: HostNo },
     /// A host sends a status report.
     SendSighting { host: HostNo, run: u64 },
     /// A status report reaches the leader.
@@ -42,17 +42,17 @@ pub(crate) enum SimEvent {
     /// A leader finds out that it no longer leads.
     Deposed { term: u64 },
     /// A process becomes healthy or unhealthy.
-    Health { spot: Spot, pid: u32, healthy: bool },
+    Health { instance: Instance, pid: u32, healthy: bool },
     /// A process ends by itself.
-    Exit { spot: Spot, pid: u32 },
+    Exit { instance: Instance, pid: u32 },
     /// A keeper starts it again.
-    Restart { spot: Spot, pid: u32 },
+    Restart { instance: Instance, pid: u32 },
     /// A process exits after a stop request.
-    Gone { spot: Spot, pid: u32 },
+    Stopped { instance: Instance, pid: u32 },
     /// A migration ends.
-    MigrationEnds { spot: Spot, run: u64 },
+    MigrationEnds { instance: Instance, run: u64 },
     /// The balancer checks a target's health.
-    Check { spot: Spot },
+    Check { instance: Instance },
     /// An agent is started.
     Start { host: HostNo },
     RestartAgent { host: HostNo },
@@ -67,7 +67,7 @@ pub(crate) enum SimEvent {
     /// A client sends or retries a request.
     ClientRequest { proposal: usize, tries: u32 },
     /// A target is registered late.
-    LateRegistration { spot: Spot, leaves: u64 },
+    LateRegistration { instance: Instance, leaves: u64 },
     /// The operator acts on holds.
     OperatorRound,
 }

@@ -16,7 +16,7 @@ use crate::{
 pub(super) const RECOVERY_LIMIT_MS: u64 = 60_000;
 
 impl World {
-    pub(super) fn begin(&mut self, number: usize) {
+    pub(super) fn begin_item(&mut self, number: usize) {
         let item = self.item(number);
         self.coverage.hit(Group::Item, item_label(&item));
         self.trace(|| format!("({number}) {}: {item:?}", item_label(&item)));
@@ -92,13 +92,13 @@ impl World {
     pub(super) fn trigger_fault(&mut self, host: HostNo, service: ServiceNo, work: Work) {
         let now = self.at;
         self.armed.retain(|(_, until)| now < *until);
-        let waits = |number: usize| match self.scenario.items[number].1 {
+        let matching_fault = |number: usize| match self.scenario.items[number].1 {
             Item::During { work: of, service: at, after, disruption } if of == work && at == service => {
                 Some((number, after, disruption))
             }
             _ => None,
         };
-        let Some((number, after, disruption)) = self.armed.iter().find_map(|(number, _)| waits(*number)) else {
+        let Some((number, after, disruption)) = self.armed.iter().find_map(|(number, _)| matching_fault(*number)) else {
             return;
         };
         self.armed.retain(|(other, _)| *other != number);
@@ -113,7 +113,7 @@ impl World {
             Item::Remove { host } => self.terminate_host(host, true, Some(1000)),
             Item::Terminated { host, reported_after } => self.terminate_host(host, false, Some(reported_after.ms())),
             Item::Rebuilt { host, removed, .. } if self.may_lose(host) => {
-                self.power_lost(host);
+                self.cut_power(host);
                 self.hosts[host].rebuilt.get_or_insert(removed.ms());
             }
             Item::Vanished { host } => self.terminate_host(host, true, None),
@@ -123,19 +123,19 @@ impl World {
             }
             Item::AgentDiesAt { host, effects, down } => self.hosts[host].planned_crash = Some((effects, down.ms())),
             Item::KeeperDies { service, host } => {
-                let spot = self.pick_instance(host, service);
-                self.keeper_mut(spot).adopted = true;
+                let instance = self.pick_instance(host, service);
+                self.keeper_mut(instance).adopted = true;
             }
             Item::RecordLost { service, host } => {
-                let spot = self.pick_instance(host, service);
-                self.record_lost(spot);
+                let instance = self.pick_instance(host, service);
+                self.lose_record(instance);
             }
-            Item::PowerLost { host, .. } => self.power_lost(host),
+            Item::PowerLost { host, .. } => self.cut_power(host),
             Item::AgentFrozen { host, .. } => self.hosts[host].frozen += 1,
             Item::HostFrozen { host, .. } => {
                 self.hosts[host].frozen += 1;
                 self.hosts[host].stopped += 1;
-                self.services_fail(host);
+                self.record_host_failure(host);
                 self.schedule_health_checks(host);
             }
             Item::DiskFull { host, .. } => self.hosts[host].disk_full += 1,
@@ -150,18 +150,18 @@ impl World {
                 self.hosts[host].behind = Some(self.fleet.clone());
                 self.schedule(restarts.ms(), SimEvent::RestartAgent { host });
             }
-            Item::StoreLoses { service, host } => self.store_loses(service, host),
+            Item::StoreLoses { service, host } => self.drop_unused_releases(service, host),
             Item::StoreCorrupted { service, host } => {
                 let disk = &mut self.hosts[host].disks[service];
                 disk.corrupted = disk.staged.clone();
             }
             Item::Killed { service, host } => {
-                let spot = self.pick_instance(host, service);
-                if let Some(process) = self.keeper(spot).process() {
+                let instance = self.pick_instance(host, service);
+                if let Some(process) = self.keeper(instance).process() {
                     let pid = process.pid;
                     let release = process.release.clone();
                     self.killed.insert((service, release));
-                    self.exit_unexpectedly(spot, pid, Exit::Signal(9));
+                    self.exit_unexpectedly(instance, pid, Exit::Signal(9));
                 }
             }
             Item::LeaderChange { unaware } => {
@@ -178,7 +178,7 @@ impl World {
         self.elect_if_needed();
     }
 
-    pub(super) fn end(&mut self, number: usize) {
+    pub(super) fn end_item(&mut self, number: usize) {
         if self.settling {
             return;
         }
@@ -226,39 +226,39 @@ impl World {
                 self.balancers[service].drains = on.then_some(drain.ms());
             }
             Item::LosesTarget { service, host } if on => {
-                let spot = self.pick_instance(host, service);
-                self.lose(spot);
+                let instance = self.pick_instance(host, service);
+                self.drop_target(instance);
             }
             _ => (),
         }
     }
 
-    fn store_loses(&mut self, service: ServiceNo, host: HostNo) {
-        let here = &mut self.hosts[host];
-        let kept: BTreeSet<_> = here.keepers[service]
+    fn drop_unused_releases(&mut self, service: ServiceNo, host: HostNo) {
+        let node = &mut self.hosts[host];
+        let kept: BTreeSet<_> = node.keepers[service]
             .iter()
             .filter_map(|keeper| Some(keeper.process()?.release.clone()))
             .collect();
-        here.disks[service].corrupted.retain(|release| kept.contains(release));
-        here.disks[service].staged = kept;
+        node.disks[service].corrupted.retain(|release| kept.contains(release));
+        node.disks[service].staged = kept;
     }
 
     fn schedule_health_checks(&mut self, host: HostNo) {
-        for spot in self.spots(host) {
-            self.schedule_health_check(spot);
+        for instance in self.host_instances(host) {
+            self.schedule_health_check(instance);
         }
     }
 
-    pub(super) fn power_lost(&mut self, host: HostNo) {
+    pub(super) fn cut_power(&mut self, host: HostNo) {
         self.kill_agent(host);
         if !self.hosts[host].power {
             return;
         }
         self.hosts[host].power = false;
         self.kill_jobs(host);
-        self.services_fail(host);
-        for spot in self.spots(host) {
-            let keeper = self.keeper_mut(spot);
+        self.record_host_failure(host);
+        for instance in self.host_instances(host) {
+            let keeper = self.keeper_mut(instance);
             if let ProcessState::Running(process) = keeper.runs.clone() {
                 keeper.runs = ProcessState::Exited {
                     release: process.release,
@@ -270,8 +270,8 @@ impl World {
             keeper.keep = false;
             keeper.waiting.clear();
             keeper.change += 1;
-            self.end_migration(spot, Exit::Unknown, false);
-            self.check_traffic(spot);
+            self.end_migration(instance, Exit::Unknown, false);
+            self.check_traffic(instance);
         }
         self.schedule_health_checks(host);
     }
@@ -291,18 +291,18 @@ impl World {
         self.start_agent(host);
     }
 
-    fn services_fail(&mut self, host: HostNo) {
-        for spot in self.spots(host) {
-            self.service_fails(spot);
+    fn record_host_failure(&mut self, host: HostNo) {
+        for instance in self.host_instances(host) {
+            self.record_service_failure(instance);
         }
     }
 
     /// Replaces the host by an empty machine with the same name.
     fn rebuild_host(&mut self, host: HostNo) {
-        let here = &mut self.hosts[host];
-        here.state = format!("{}, built anew", here.state);
-        here.disks.fill(Disk::default());
-        for (keeper, ever_staged) in here.keepers.iter_mut().zip(&mut here.ever_staged) {
+        let node = &mut self.hosts[host];
+        node.state = format!("{}, built anew", node.state);
+        node.disks.fill(Disk::default());
+        for (keeper, ever_staged) in node.keepers.iter_mut().zip(&mut node.ever_staged) {
             *keeper = keeper.each_ref().map(super::Keeper::blank);
             ever_staged.clear();
         }
@@ -314,24 +314,24 @@ impl World {
     }
 
     fn unfreeze(&mut self, host: HostNo, whole: bool) {
-        let here = &mut self.hosts[host];
-        here.frozen -= 1;
-        here.stopped -= u32::from(whole);
-        if here.frozen == 0 {
+        let node = &mut self.hosts[host];
+        node.frozen -= 1;
+        node.stopped -= u32::from(whole);
+        if node.frozen == 0 {
             self.thaw(host);
         }
-        for spot in self.spots(host) {
-            self.check_traffic(spot);
+        for instance in self.host_instances(host) {
+            self.check_traffic(instance);
         }
         self.schedule_health_checks(host);
     }
 
     /// Whether the host still has its disk, and a majority of the voters' disks would remain without it.
     fn may_lose(&self, host: HostNo) -> bool {
-        let here = |host: HostNo| !self.hosts[host].terminated && self.hosts[host].rebuilt.is_none();
+        let has_disk = |host: HostNo| !self.hosts[host].terminated && self.hosts[host].rebuilt.is_none();
         let voters = self.voters();
-        let left = voters.iter().filter(|voter| **voter != host && here(**voter)).count();
-        here(host) && voters.len() < 2 * left
+        let left = voters.iter().filter(|voter| **voter != host && has_disk(**voter)).count();
+        has_disk(host) && voters.len() < 2 * left
     }
 
     /// Terminates a host permanently, unless it is the last one or is needed for a majority.
@@ -339,7 +339,7 @@ impl World {
         if !self.may_lose(host) {
             return;
         }
-        self.power_lost(host);
+        self.cut_power(host);
         self.hosts[host].terminated = true;
         self.hosts[host].removed = removed;
         if let Some(delay) = reported_after {
@@ -363,20 +363,20 @@ impl World {
             balancer.drains = None;
         }
         for host in 0..self.hosts.len() {
-            let here = &mut self.hosts[host];
-            here.disk_full = 0;
-            here.store_empty = 0;
-            here.store_slow = 0;
-            here.lag_ms = 0;
-            here.frozen = 0;
-            here.stopped = 0;
-            here.planned_crash = None;
-            here.behind = None;
-            here.probe_faults.fill(0);
-            let config_errors = here.config_errors.iter().any(|config_errors| *config_errors > 0);
-            here.config_errors.fill(0);
+            let node = &mut self.hosts[host];
+            node.disk_full = 0;
+            node.store_empty = 0;
+            node.store_slow = 0;
+            node.lag_ms = 0;
+            node.frozen = 0;
+            node.stopped = 0;
+            node.planned_crash = None;
+            node.behind = None;
+            node.probe_faults.fill(0);
+            let was_misconfigured = node.config_errors.iter().any(|count| *count > 0);
+            node.config_errors.fill(0);
             self.restore_power(host);
-            if config_errors {
+            if was_misconfigured {
                 self.restart_agent(host);
             }
             self.start_agent(host);
@@ -390,14 +390,14 @@ impl World {
     }
 
     /// P8: after a reboot, the last soaked release serves again, even if nothing else is reachable.
-    pub(super) fn must_serve(&mut self, host: HostNo, boot: u64) {
-        let here = &self.hosts[host];
-        if self.at < here.disturbed + RECOVERY_LIMIT_MS {
+    pub(super) fn check_serving(&mut self, host: HostNo, boot: u64) {
+        let node = &self.hosts[host];
+        if self.at < node.disturbed + RECOVERY_LIMIT_MS {
             return self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host, boot });
         }
-        if here.boots != boot || !here.power || here.agent.is_none() || here.frozen != 0 || here.disk_full > 0 {
+        if node.boots != boot || !node.power || node.agent.is_none() || node.frozen != 0 || node.disk_full > 0 {
             return;
         }
-        self.check_invariants(|invariants, world| invariants.serves_again(world, host));
+        self.check_invariants(|invariants, world| invariants.check_serving_after_boot(world, host));
     }
 }

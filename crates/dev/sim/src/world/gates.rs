@@ -7,7 +7,7 @@ use model::{
 
 use super::World;
 use crate::{
-    At, HostNo,
+    SimTime, HostNo,
     gates::{Action, Moment, Planning, operator},
     invariants::Applied,
 };
@@ -41,7 +41,7 @@ impl World {
         // A migration's obstacles show only while its window is open, and the operator's rounds can miss each opening.
         for service in 0..self.services.len() {
             let active = self
-                .known(service)
+                .service_record(service)
                 .and_then(|it| it.active())
                 .filter(|it| it.phase == RolloutPhase::Migrating);
             let Some(rollout) = active.map(|it| it.id) else { continue };
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// Returns when the leader has to poll again.
-    pub(super) fn poll_sources(&mut self, index: usize, fleet: &Fleet) -> Option<At> {
+    pub(super) fn poll_sources(&mut self, index: usize, fleet: &Fleet) -> Option<SimTime> {
         let sources = &mut self.gates.as_mut()?.sources;
         let leader = &mut self.leaders[index];
         sources.faults_ended = self.settling;
@@ -80,16 +80,16 @@ impl World {
     pub(super) fn check_gated_entry(&mut self, applied: &Applied<'_>) {
         let Some(gates) = &mut self.gates else { return };
         if let Act::Report { host, service, .. } = applied.act
-            && let Some(here) = self.hosts.iter().find(|here| here.name == *host)
+            && let Some(node) = self.hosts.iter().find(|node| node.name == *host)
             && let Some(number) = self.services.iter().position(|name| name == service)
-            && let Some(release) = &here.disks[number].ledger.serving
+            && let Some(release) = &node.disks[number].ledger.serving
         {
             gates.served.insert((service.clone(), host.clone(), release.id.clone()));
         }
         let planned = self.planned.remove(&(applied.command.proposer.clone(), applied.command.sequence));
         let moment =
             planned.unwrap_or(Moment { term: self.terms, at: self.at, revision: applied.before.revision });
-        if let Err((promise, text)) = gates.applied(applied, moment, self.at) {
+        if let Err((promise, text)) = gates.on_entry(applied, moment, self.at) {
             self.break_promise(promise, text);
         }
     }

@@ -6,14 +6,14 @@ use model::{
     host::{Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Ticket},
 };
 
-use super::{SimEvent, Spot, World, faults::RECOVERY_LIMIT_MS};
+use super::{SimEvent, Instance, World, faults::RECOVERY_LIMIT_MS};
 use crate::{
-    At, ServiceNo,
+    SimTime, ServiceNo,
     scenario::{Defect, ReleaseSpec},
 };
 
 /// The delay before an exited process is restarted, in milliseconds.
-const RESTART_PAUSE: u64 = 1_000;
+const RESTART_DELAY_MS: u64 = 1_000;
 /// The time that a process takes to exit on SIGTERM.
 const SHUTDOWN_MS: u64 = 50;
 
@@ -31,9 +31,9 @@ pub(crate) struct Process {
     pub(crate) fence: Fence,
     pub(crate) pid: u32,
     pub(crate) restarts: u32,
-    pub(crate) started: At,
+    pub(crate) started: SimTime,
     /// When it first became healthy.
-    pub(crate) healthy_since: Option<At>,
+    pub(crate) healthy_since: Option<SimTime>,
     /// It answers its probe now.
     pub(crate) healthy: bool,
     /// It has received SIGTERM.
@@ -150,47 +150,47 @@ impl Keeper {
 
 impl World {
     /// How a release of a service behaves.
-    pub(crate) fn traits(&self, service: ServiceNo, release: &ReleaseId) -> &ReleaseSpec {
+    pub(crate) fn release_spec(&self, service: ServiceNo, release: &ReleaseId) -> &ReleaseSpec {
         let releases = &self.scenario.service(service).releases;
-        releases.iter().find(|traits| traits.id == release.as_str()).unwrap_or(&releases[0])
+        releases.iter().find(|release_spec| release_spec.id == release.as_str()).unwrap_or(&releases[0])
     }
 
     /// The release's defect, if it affects this instance.
-    pub(super) fn defect(&self, spot: Spot, release: &ReleaseId) -> Option<Defect> {
-        let shows = self.scenario.service(spot.service).faulty_instance.is_none_or(|only| only == spot.instance);
-        self.traits(spot.service, release).defect_on(spot.host).filter(|_| shows)
+    pub(super) fn defect(&self, instance: Instance, release: &ReleaseId) -> Option<Defect> {
+        let is_affected = self.scenario.service(instance.service).faulty_instance.is_none_or(|only| only == instance.index);
+        self.release_spec(instance.service, release).defect_on(instance.host).filter(|_| is_affected)
     }
 
     /// Whether requests that come to this host are answered.
-    pub(crate) fn serves(&self, spot: Spot) -> bool {
-        let here = &self.hosts[spot.host];
-        here.power
-            && here.stopped == 0
-            && self.keeper(spot).process().is_some_and(|process| process.healthy && !process.stopping)
+    pub(crate) fn serves(&self, instance: Instance) -> bool {
+        let node = &self.hosts[instance.host];
+        node.power
+            && node.stopped == 0
+            && self.keeper(instance).process().is_some_and(|process| process.healthy && !process.stopping)
     }
 
     /// Checks the invariants on traffic after a change of this instance.
-    pub(super) fn check_traffic(&mut self, spot: Spot) {
+    pub(super) fn check_traffic(&mut self, instance: Instance) {
         self.check_invariants(|invariants, world| {
-            invariants.batches.update(world, spot);
-            invariants.users.update(world, spot)
+            invariants.batches.update(world, instance);
+            invariants.users.update(world, instance)
         });
     }
 
     /// Records a failure that deployinator did not cause.
-    pub(super) fn service_fails(&mut self, spot: Spot) {
+    pub(super) fn record_service_failure(&mut self, instance: Instance) {
         self.check_invariants(|invariants, _| {
-            invariants.users.fails(spot);
+            invariants.users.record_failure(instance);
             Ok(())
         });
     }
 
     /// Starts a process, and schedules its health changes and exit.
-    pub(super) fn spawn(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, restarts: u32) {
-        let traits = self.traits(spot.service, release).clone();
-        self.check_invariants(|invariants, world| invariants.spawns(world, spot, release));
+    pub(super) fn spawn(&mut self, instance: Instance, release: &ReleaseId, fence: Fence, restarts: u32) {
+        let release_spec = self.release_spec(instance.service, release).clone();
+        self.check_invariants(|invariants, world| invariants.check_spawn(world, instance, release));
         let started = self.at;
-        let keeper = self.keeper_mut(spot);
+        let keeper = self.keeper_mut(instance);
         keeper.pid += 1;
         let pid = keeper.pid;
         keeper.adopted = false;
@@ -204,33 +204,33 @@ impl World {
             healthy: false,
             stopping: false,
         });
-        self.trace(|| format!("{spot}: {release} runs, pid {pid}"));
-        let healthy = traits.healthy_after.ms() + 1;
+        self.trace(|| format!("{instance}: {release} runs, pid {pid}"));
+        let healthy = release_spec.healthy_after.ms() + 1;
         let locked =
-            self.scenario.service(spot.service).singleton && self.keeper(spot.other()).process().is_some();
-        let exits_at_once = self.has_wrong_variable(spot, release, fence) || locked;
-        match exits_at_once.then_some(Defect::Exits).or(self.defect(spot, release))
+            self.scenario.service(instance.service).singleton && self.keeper(instance.other()).process().is_some();
+        let exits_at_once = self.has_wrong_variable(instance, release, fence) || locked;
+        match exits_at_once.then_some(Defect::Exits).or(self.defect(instance, release))
         {
-            Some(Defect::Exits) => self.schedule(20, SimEvent::Exit { spot, pid }),
+            Some(Defect::Exits) => self.schedule(20, SimEvent::Exit { instance, pid }),
             Some(Defect::ExitsLater(after)) => {
-                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
-                self.schedule(healthy + after.ms(), SimEvent::Exit { spot, pid });
+                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(healthy + after.ms(), SimEvent::Exit { instance, pid });
             }
             Some(Defect::NeverHealthy) => (),
             Some(Defect::TurnsUnhealthy(after)) => {
-                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
-                self.schedule(healthy + after.ms() + 1, SimEvent::Health { spot, pid, healthy: false });
+                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
+                self.schedule(healthy + after.ms() + 1, SimEvent::Health { instance, pid, healthy: false });
             }
             Some(Defect::FailsBalancerCheck | Defect::NoExec) | None => {
-                self.schedule(healthy, SimEvent::Health { spot, pid, healthy: true });
+                self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
             }
         }
-        self.notify_agent(spot);
+        self.notify_agent(instance);
     }
 
-    pub(super) fn health(&mut self, spot: Spot, pid: u32, healthy: bool) {
+    pub(super) fn set_health(&mut self, instance: Instance, pid: u32, healthy: bool) {
         let at = self.at;
-        let ProcessState::Running(process) = &mut self.keeper_mut(spot).runs else { return };
+        let ProcessState::Running(process) = &mut self.keeper_mut(instance).runs else { return };
         if process.pid != pid {
             return;
         }
@@ -238,103 +238,103 @@ impl World {
         if healthy {
             process.healthy_since.get_or_insert(at);
         } else {
-            self.service_fails(spot);
+            self.record_service_failure(instance);
         }
-        self.check_traffic(spot);
-        self.trace(|| format!("{spot}: {}", if healthy { "healthy" } else { "unhealthy" }));
-        self.schedule_health_check(spot);
+        self.check_traffic(instance);
+        self.trace(|| format!("{instance}: {}", if healthy { "healthy" } else { "unhealthy" }));
+        self.schedule_health_check(instance);
     }
 
-    pub(super) fn exit(&mut self, spot: Spot, pid: u32) {
-        self.exit_unexpectedly(spot, pid, Exit::Code(1));
+    pub(super) fn exit(&mut self, instance: Instance, pid: u32) {
+        self.exit_unexpectedly(instance, pid, Exit::Code(1));
     }
 
-    pub(super) fn exit_unexpectedly(&mut self, spot: Spot, pid: u32, exit: Exit) {
-        let keeper = self.keeper_mut(spot);
+    pub(super) fn exit_unexpectedly(&mut self, instance: Instance, pid: u32, exit: Exit) {
+        let keeper = self.keeper_mut(instance);
         let ProcessState::Running(process) = &keeper.runs else { return };
         if process.pid != pid || process.stopping {
             return;
         }
         let exit = if keeper.adopted { Exit::Unknown } else { exit };
         let process = process.clone();
-        self.service_fails(spot);
-        let keeper = self.keeper_mut(spot);
+        self.record_service_failure(instance);
+        let keeper = self.keeper_mut(instance);
         keeper.runs =
             ProcessState::Exited { release: process.release, fence: process.fence, exit, restarts: process.restarts };
         if keeper.keep {
-            self.schedule(RESTART_PAUSE, SimEvent::Restart { spot, pid });
+            self.schedule(RESTART_DELAY_MS, SimEvent::Restart { instance, pid });
         }
-        self.trace(|| format!("{spot}: pid {pid} exits unexpectedly"));
-        self.notify_agent(spot);
-        self.schedule_health_check(spot);
+        self.trace(|| format!("{instance}: pid {pid} exits unexpectedly"));
+        self.notify_agent(instance);
+        self.schedule_health_check(instance);
     }
 
-    pub(super) fn restart(&mut self, spot: Spot, pid: u32) {
-        let keeper = self.keeper(spot);
+    pub(super) fn restart(&mut self, instance: Instance, pid: u32) {
+        let keeper = self.keeper(instance);
         let ProcessState::Exited { release, fence, restarts, .. } = keeper.runs.clone() else { return };
-        if keeper.keep && keeper.pid == pid && self.hosts[spot.host].power {
-            self.spawn(spot, &release, fence, restarts + 1);
+        if keeper.keep && keeper.pid == pid && self.hosts[instance.host].power {
+            self.spawn(instance, &release, fence, restarts + 1);
         }
     }
 
     /// Sends SIGTERM to the process.
-    pub(super) fn terminate(&mut self, spot: Spot, grace: u64) {
-        let ProcessState::Running(process) = &mut self.keeper_mut(spot).runs else { return };
+    pub(super) fn terminate(&mut self, instance: Instance, grace: u64) {
+        let ProcessState::Running(process) = &mut self.keeper_mut(instance).runs else { return };
         process.stopping = true;
         let pid = process.pid;
         let release = process.release.clone();
-        self.check_traffic(spot);
-        let after = if self.traits(spot.service, &release).ignores_sigterm { grace + 1 } else { SHUTDOWN_MS.min(grace + 1) };
-        self.trace(|| format!("{spot}: pid {pid} gets SIGTERM"));
-        self.schedule(after, SimEvent::Gone { spot, pid });
+        self.check_traffic(instance);
+        let after = if self.release_spec(instance.service, &release).ignores_sigterm { grace + 1 } else { SHUTDOWN_MS.min(grace + 1) };
+        self.trace(|| format!("{instance}: pid {pid} gets SIGTERM"));
+        self.schedule(after, SimEvent::Stopped { instance, pid });
     }
 
-    pub(super) fn gone(&mut self, spot: Spot, pid: u32) {
-        let keeper = self.keeper_mut(spot);
+    pub(super) fn on_stopped(&mut self, instance: Instance, pid: u32) {
+        let keeper = self.keeper_mut(instance);
         if keeper.process().is_some_and(|process| process.pid == pid) {
             keeper.runs = ProcessState::Nothing;
-            self.notify_agent(spot);
+            self.notify_agent(instance);
         }
-        let keeper = self.keeper_mut(spot);
+        let keeper = self.keeper_mut(instance);
         let waiting = std::mem::take(&mut keeper.waiting);
-        let observed = self.observed(spot);
+        let observed = self.observed(instance);
         for (ticket, run) in waiting {
-            if self.instances(spot).any(|one| self.keeper(one).waiting.contains(&(ticket, run))) {
+            if self.instances(instance).any(|one| self.keeper(one).waiting.contains(&(ticket, run))) {
                 continue;
             }
             let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
-            self.schedule(2, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
+            self.schedule(2, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
         }
     }
 
     /// Starts a program under the migration lock.
-    pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, task: Task) {
-        self.program_starts(spot, release, task);
-        let (takes, code) = self.draw_task_result(task, spot, release);
-        let keeper = self.keeper_mut(spot);
+    pub(super) fn spawn_migration(&mut self, instance: Instance, release: &ReleaseId, fence: Fence, task: Task) {
+        self.on_program_start(instance, release, task);
+        let (takes, code) = self.draw_task_result(task, instance, release);
+        let keeper = self.keeper_mut(instance);
         keeper.migrations += 1;
         let number = keeper.migrations;
         let is_own = keeper.adopted && task != Task::Migrate;
         keeper.migration =
             Some(MigrationRun { release: release.clone(), fence, number, task, code, is_own, end: None });
-        self.trace(|| format!("{spot}: {task} of {release} runs"));
-        self.schedule(takes.ms() + 1, SimEvent::MigrationEnds { spot, run: number });
-        self.notify_agent(spot);
+        self.trace(|| format!("{instance}: {task} of {release} runs"));
+        self.schedule(takes.ms() + 1, SimEvent::MigrationEnds { instance, run: number });
+        self.notify_agent(instance);
     }
 
-    pub(super) fn migration_ends(&mut self, spot: Spot, run: u64) {
-        let keeper = self.keeper(spot);
+    pub(super) fn on_migration_exit(&mut self, instance: Instance, run: u64) {
+        let keeper = self.keeper(instance);
         let Some(migration) = keeper.migration.clone() else { return };
-        if migration.number != run || migration.end.is_some() || !self.hosts[spot.host].power {
+        if migration.number != run || migration.end.is_some() || !self.hosts[instance.host].power {
             return;
         }
         let code = migration.code;
         let exit = if keeper.adopted && !migration.is_own { Exit::Unknown } else { Exit::Code(code) };
-        self.end_migration(spot, exit, code == 0);
+        self.end_migration(instance, exit, code == 0);
     }
 
-    pub(super) fn end_migration(&mut self, spot: Spot, exit: Exit, succeeded: bool) {
-        let Some(migration) = &mut self.keeper_mut(spot).migration else { return };
+    pub(super) fn end_migration(&mut self, instance: Instance, exit: Exit, succeeded: bool) {
+        let Some(migration) = &mut self.keeper_mut(instance).migration else { return };
         if migration.end.is_some() {
             return;
         }
@@ -343,53 +343,53 @@ impl World {
         let task = migration.task;
         let fence = migration.fence;
         if succeeded && self.scenario.has_advice {
-            self.storage.succeed(&self.traits(spot.service, &release).release(), task, fence);
+            self.storage.succeed(&self.release_spec(instance.service, &release).release(), task, fence);
         }
-        self.trace(|| format!("{spot}: {task} of {release} ends: {exit:?}"));
+        self.trace(|| format!("{instance}: {task} of {release} ends: {exit:?}"));
         self.check_invariants(|invariants, world| {
             if succeeded {
-                invariants.task_succeeded(world, spot, &release, task);
+                invariants.task_succeeded(world, instance, &release, task);
             }
             Ok(())
         });
-        self.notify_agent(spot);
+        self.notify_agent(instance);
     }
 
     /// Replaces a keeper, losing its record and processes. This is skipped between the start of a migration and the
     /// agent's note of it, because no evidence of the start would remain.
-    pub(super) fn record_lost(&mut self, spot: Spot) {
-        let note = self.hosts[spot.host].disks[spot.service].ledger.migration.as_ref();
+    pub(super) fn lose_record(&mut self, instance: Instance) {
+        let note = self.hosts[instance.host].disks[instance.service].ledger.migration.as_ref();
         if note.is_some_and(|note| note.state == MigrationProgress::Called) {
             return;
         }
-        self.hosts[spot.host].disturbed = self.at;
-        let boot = self.hosts[spot.host].boots;
-        self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host: spot.host, boot });
-        self.end_migration(spot, Exit::Unknown, false);
-        self.service_fails(spot);
-        let keeper = self.keeper_mut(spot);
+        self.hosts[instance.host].disturbed = self.at;
+        let boot = self.hosts[instance.host].boots;
+        self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host: instance.host, boot });
+        self.end_migration(instance, Exit::Unknown, false);
+        self.record_service_failure(instance);
+        let keeper = self.keeper_mut(instance);
         let waiting = std::mem::take(&mut keeper.waiting);
         *keeper = keeper.blank();
         for (ticket, run) in waiting {
             let gone =
                 ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
-            self.schedule(1, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
+            self.schedule(1, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
         }
-        self.notify_agent(spot);
-        self.schedule_health_check(spot);
+        self.notify_agent(instance);
+        self.schedule_health_check(instance);
     }
 
     /// Notifies the agent of a change in the keeper's state.
-    pub(super) fn notify_agent(&mut self, spot: Spot) {
-        self.check_traffic(spot);
-        let keeper = self.keeper_mut(spot);
+    pub(super) fn notify_agent(&mut self, instance: Instance) {
+        self.check_traffic(instance);
+        let keeper = self.keeper_mut(instance);
         keeper.change += 1;
-        let event = Box::new(Event::ProcessChanged(self.observed(spot)));
-        let run = self.hosts[spot.host].runs;
-        if self.hosts[spot.host].agent.is_some() {
+        let event = Box::new(Event::ProcessChanged(self.observed(instance)));
+        let run = self.hosts[instance.host].runs;
+        if self.hosts[instance.host].agent.is_some() {
             let after = self.rng.between(1, 5);
-            self.schedule(after, SimEvent::ToMachine { host: spot.host, service: spot.service, run, event });
+            self.schedule(after, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
         }
     }
 }

@@ -18,7 +18,7 @@ use super::{
     trace::{describe_act, describe_reply},
 };
 use crate::{
-    At, HostNo,
+    SimTime, HostNo,
     coverage::{ELECTED, Group, hold_label},
     gates::Moment,
     invariants::Applied,
@@ -33,7 +33,7 @@ const REPLY_TIMEOUT_MS: u64 = 5_000;
 /// The delay before an agent tries another member.
 const RETRY_DELAY_MS: u64 = 200;
 /// The delay before a fully refused plan is retried, in milliseconds.
-const REFUSED_PAUSE: u64 = 1_000;
+const REFUSED_RETRY_MS: u64 = 1_000;
 
 /// An agent that considers itself the leader. Only the latest one is.
 pub(crate) struct Leader {
@@ -46,12 +46,12 @@ pub(crate) struct Leader {
     planned: bool,
     /// It delays a refused plan. Partners plan from one state, so the plan of one can invalidate that of another.
     is_backing_off: bool,
-    wake: Option<At>,
+    wake: Option<SimTime>,
     sequence: u64,
     /// With gates: when it planned last.
     pub(super) moment: Moment,
     successors: planner::Successors,
-    refused: BTreeMap<ServiceName, (Revision, At)>,
+    refused: BTreeMap<ServiceName, (Revision, SimTime)>,
     /// The holds of its last plan.
     pub(crate) holds: Vec<planner::Hold>,
 }
@@ -96,7 +96,7 @@ impl World {
         let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
         self.record_secrets(&applied);
         self.record_job_entry(&applied);
-        self.check_invariants(|invariants, world| invariants.applied(world, &applied));
+        self.check_invariants(|invariants, world| invariants.on_entry(world, &applied));
         self.check_gated_entry(&applied);
         self.storage.name_backup(&before, &after);
         let events = after.events.iter().rev().take_while(|event| event.revision == revision);
@@ -177,10 +177,10 @@ impl World {
 
     pub(super) fn broadcast_commit(&mut self) {
         for host in 0..self.hosts.len() {
-            if !self.hosts[host].learning && self.hosts[host].agent.is_some() {
-                self.hosts[host].learning = true;
+            if !self.hosts[host].is_delivery_pending && self.hosts[host].agent.is_some() {
+                self.hosts[host].is_delivery_pending = true;
                 let after = self.message_latency() + self.hosts[host].lag_ms;
-                self.schedule(after, SimEvent::Learn { host });
+                self.schedule(after, SimEvent::DeliverState { host });
             }
         }
         if let Some(leader) =
@@ -192,7 +192,7 @@ impl World {
         }
     }
 
-    pub(super) fn heard(&mut self, host: HostNo) {
+    pub(super) fn on_sighting(&mut self, host: HostNo) {
         let at = self.at;
         let name = self.hosts[host].name.clone();
         let clock = |world: &Self, leader: HostNo| world.hosts[leader].clock.read(at);
@@ -237,23 +237,23 @@ impl World {
         let at = self.at;
         let acts = plan.acts;
         let leader = &mut self.leaders[index];
-        let too_soon = |act: &Act| match act {
+        let backoff_until = |act: &Act| match act {
             Act::Plan { service, planned_at, .. } => {
                 let (revision, until) = leader.refused.get(service)?;
                 (revision == planned_at && at < *until).then_some(*until)
             }
             _ => None,
         };
-        let pauses: Option<At> = acts.iter().filter_map(too_soon).min();
-        leader.todo = acts.into_iter().filter(|act| too_soon(act).is_none()).collect();
-        let wake = wake.into_iter().chain(pauses).chain(poll).min();
+        let backoff: Option<SimTime> = acts.iter().filter_map(backoff_until).min();
+        leader.todo = acts.into_iter().filter(|act| backoff_until(act).is_none()).collect();
+        let wake = wake.into_iter().chain(backoff).chain(poll).min();
         let busy = !leader.todo.is_empty();
         for number in 0..self.leaders[index].holds.len() {
             let name = hold_label(&self.leaders[index].holds[number].why);
             self.coverage.hit(Group::Hold, name);
         }
-        self.leaders[index].is_backing_off = pauses.is_some() && self.scenario.sharing(0).len() > 1;
-        self.check_invariants(|invariants, world| invariants.planned(world, &world.leaders[index], &fleet));
+        self.leaders[index].is_backing_off = backoff.is_some() && self.scenario.sharing(0).len() > 1;
+        self.check_invariants(|invariants, world| invariants.check_plan(world, &world.leaders[index], &fleet));
         if busy {
             let after = self.message_latency();
             self.schedule(after, SimEvent::Propose { term });
@@ -281,7 +281,7 @@ impl World {
             let reply = self.commit(&command);
             self.note_refusal(index, &command.act, &reply);
         } else if self.rng.one_in(8) {
-            // It had reached a voter that leads now, and is committed after all.
+            // The entry had already reached the new leader, which commits it later.
             let proposal = self.add_proposal(host, Origin::Detached, command);
             let after = self.rng.below(MAX_DELAY_MS);
             self.schedule(after, SimEvent::ProposalArrives { proposal, from: host });
@@ -297,7 +297,7 @@ impl World {
         if results.iter().all(Result::is_err)
             && let Some(leader) = self.leaders.get_mut(index)
         {
-            leader.refused.insert(service.clone(), (*planned_at, self.at + REFUSED_PAUSE));
+            leader.refused.insert(service.clone(), (*planned_at, self.at + REFUSED_RETRY_MS));
         }
     }
 
@@ -368,7 +368,7 @@ impl World {
     }
 
     /// The age of a proposal, by its host's clock.
-    pub(super) fn took(&self, proposal: usize) -> Duration {
+    pub(super) fn proposal_age(&self, proposal: usize) -> Duration {
         let proposal = &self.proposals[proposal];
         let now: Timestamp = self.hosts[proposal.host].clock.read(self.at);
         now.since(proposal.began)

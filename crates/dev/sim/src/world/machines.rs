@@ -30,11 +30,11 @@ impl World {
 
     pub(super) fn deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
         let at = self.at;
-        let here = &mut self.hosts[host];
-        if here.runs != run {
+        let node = &mut self.hosts[host];
+        if node.runs != run {
             return;
         }
-        let Some(agent) = &mut here.agent else { return };
+        let Some(agent) = &mut node.agent else { return };
         let machine = &mut agent.machines[service];
         if machine.wake_at != Some(at) {
             return;
@@ -46,12 +46,12 @@ impl World {
     /// Delivers an event to a machine, and starts its effects.
     pub(super) fn deliver(&mut self, host: HostNo, service: ServiceNo, run: u64, event: Event) {
         let now = self.hosts[host].clock.read(self.at);
-        let here = &mut self.hosts[host];
-        if here.runs != run {
+        let node = &mut self.hosts[host];
+        if node.runs != run {
             return;
         }
-        let frozen = here.frozen != 0;
-        let Some(agent) = &mut here.agent else { return };
+        let frozen = node.frozen != 0;
+        let Some(agent) = &mut node.agent else { return };
         let machine = &mut agent.machines[service];
         if frozen {
             if event != Event::DeadlinePassed {
@@ -63,9 +63,9 @@ impl World {
         let effects = machine.host.handle(event, now);
         let after = machine.host.ledger().change.as_ref().map(|change| change.phase.kind());
         if phase != after {
-            let word = phase_label(&after.unwrap_or(PhaseKind::Steady));
-            self.coverage.hit(Group::Phase, word);
-            self.trace(|| format!("h{host} {}: {word}", service));
+            let label = phase_label(&after.unwrap_or(PhaseKind::Steady));
+            self.coverage.hit(Group::Phase, label);
+            self.trace(|| format!("h{host} {}: {label}", service));
         }
         for effect in self.shuffle_effects(effects) {
             if !self.survives(host) {
@@ -115,23 +115,23 @@ impl World {
                     self.kill_agent(host);
                     return self.schedule(2000, SimEvent::Start { host });
                 }
-                let here = &mut self.hosts[host].disks[service].ledger;
-                let begins = here.change.is_none() && ledger.change.is_some();
+                let stored = &mut self.hosts[host].disks[service].ledger;
+                let begins = stored.change.is_none() && ledger.change.is_some();
                 let ends =
-                    here.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
+                    stored.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
                 let stuck = ledger.change.as_ref().filter(|change| change.phase.kind() == PhaseKind::Stuck);
                 self.got_stuck.extend(stuck.map(|change| (host, service, change.fence)));
-                *here = *ledger;
-                let wants = self.hosts[host].disks[service].ledger.serving.as_ref();
+                *stored = *ledger;
+                let expected = self.hosts[host].disks[service].ledger.serving.as_ref();
                 let runs = self.keeper(self.front(host, service)).process().map(|process| &process.release);
                 // A process that is missing at the end of its change gets time to come back.
-                if ends.is_some() && wants.map(|release| &release.id) != runs {
+                if ends.is_some() && expected.map(|release| &release.id) != runs {
                     self.hosts[host].disturbed = self.at;
                 }
                 if let Some(fence) = ends {
-                    self.check_invariants(|invariants, world| invariants.ends(world, host, service, fence));
+                    self.check_invariants(|invariants, world| invariants.check_change_end(world, host, service, fence));
                 }
-                self.check_invariants(|invariants, world| invariants.batches.stored(world, world.front(host, service)));
+                self.check_invariants(|invariants, world| invariants.batches.on_ledger_stored(world, world.front(host, service)));
                 if begins {
                     self.trigger_fault(host, service, Work::Change);
                 }
@@ -156,14 +156,14 @@ impl World {
 
     fn schedule_deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
         let at = self.at;
-        let here = &mut self.hosts[host];
-        let Some(agent) = &mut here.agent else { return };
+        let node = &mut self.hosts[host];
+        let Some(agent) = &mut node.agent else { return };
         let machine = &mut agent.machines[service];
         let Some(due) = machine.host.deadline() else {
             machine.wake_at = None;
             return;
         };
-        let due = here.clock.when(due).max(at + 1);
+        let due = node.clock.when(due).max(at + 1);
         if machine.wake_at != Some(due) {
             machine.wake_at = Some(due);
             self.schedule_at(due, SimEvent::Deadline { host, service, run });

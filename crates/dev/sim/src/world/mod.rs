@@ -41,10 +41,10 @@ pub(crate) use self::{
     leader::{Leader, SILENT_AFTER},
     network::Network,
     clients::Pushed,
-    spot::{SPOTS, Spot},
+    spot::{MAX_INSTANCES, Instance},
 };
 use crate::{
-    At, Rng, Coverage, HostNo, Scenario, ServiceNo,
+    SimTime, Rng, Coverage, HostNo, Scenario, ServiceNo,
     coverage::Exception,
     gates::{Gates, Moment},
     invariants::Invariants,
@@ -63,7 +63,7 @@ pub(crate) struct Violation {
     /// The name of the promise or check.
     pub(crate) promise: &'static str,
     pub(crate) text: String,
-    pub(crate) at: At,
+    pub(crate) at: SimTime,
 }
 
 #[derive(Debug, Clone)]
@@ -78,7 +78,7 @@ pub(crate) struct RunResult {
     /// Events of the simulator.
     pub(crate) events: u64,
     /// True time that passed.
-    pub(crate) lasted: At,
+    pub(crate) lasted: SimTime,
     /// A line for each step, if tracing is on.
     pub(crate) trace: Vec<String>,
     /// The committed commands.
@@ -87,8 +87,8 @@ pub(crate) struct RunResult {
 
 /// The whole state of a simulation.
 pub(crate) struct World {
-    pub(crate) at: At,
-    queue: BinaryHeap<Reverse<(At, u64, Slot)>>,
+    pub(crate) at: SimTime,
+    queue: BinaryHeap<Reverse<(SimTime, u64, Slot)>>,
     slots: Vec<Option<SimEvent>>,
     free: Vec<usize>,
     counter: u64,
@@ -117,9 +117,9 @@ pub(crate) struct World {
     /// Releases of which a process was killed, or made to fail, from outside.
     pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
     /// The triggered faults that are armed, each with its expiry.
-    armed: Vec<(usize, At)>,
+    armed: Vec<(usize, SimTime)>,
     pub(crate) settling: bool,
-    settles_until: At,
+    settles_until: SimTime,
     over: bool,
     gates: Option<Gates>,
     /// With gates: when the leaders planned their proposals, by proposer and sequence.
@@ -166,7 +166,7 @@ impl World {
         let services: Vec<ServiceName> = scenario
             .services
             .iter()
-            .map(|service| service.name.parse().unwrap_or_else(|_| unreachable!("a valid name")))
+            .map(|service| service.name.parse().unwrap_or_else(|_| unreachable!("the name should be valid")))
             .collect();
         let mut world = Self {
             at: 0,
@@ -253,7 +253,7 @@ impl World {
         self.schedule_at(self.at + after, scheduled);
     }
 
-    pub(crate) fn schedule_at(&mut self, at: At, scheduled: SimEvent) {
+    pub(crate) fn schedule_at(&mut self, at: SimTime, scheduled: SimEvent) {
         self.counter += 1;
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -271,11 +271,11 @@ impl World {
     /// Process events on a frozen host wait until it thaws.
     fn is_frozen(&self, scheduled: &SimEvent) -> bool {
         match scheduled {
-            SimEvent::Health { spot, .. }
-            | SimEvent::Exit { spot, .. }
-            | SimEvent::Restart { spot, .. }
-            | SimEvent::Gone { spot, .. }
-            | SimEvent::MigrationEnds { spot, .. } => self.hosts[spot.host].stopped != 0,
+            SimEvent::Health { instance, .. }
+            | SimEvent::Exit { instance, .. }
+            | SimEvent::Restart { instance, .. }
+            | SimEvent::Stopped { instance, .. }
+            | SimEvent::MigrationEnds { instance, .. } => self.hosts[instance.host].stopped != 0,
             _ => false,
         }
     }
@@ -285,8 +285,8 @@ impl World {
             return self.schedule(300, scheduled);
         }
         match scheduled {
-            SimEvent::Item(number) => self.begin(number),
-            SimEvent::ItemEnds(number) => self.end(number),
+            SimEvent::Item(number) => self.begin_item(number),
+            SimEvent::ItemEnds(number) => self.end_item(number),
             SimEvent::ToMachine { host, service, run, event } => {
                 self.deliver(host, service, run, *event);
             }
@@ -294,28 +294,28 @@ impl World {
             SimEvent::Call { host, service, run, effect } => self.call(host, service, run, *effect),
             SimEvent::SendProposal { host, run, proposal } => self.send_proposal(host, run, proposal),
             SimEvent::ProposalArrives { proposal, from } => self.receive_proposal(proposal, from),
-            SimEvent::Answered { proposal, run } => self.answered(proposal, run),
-            SimEvent::Learn { host } => self.learn(host),
+            SimEvent::Answered { proposal, run } => self.on_reply(proposal, run),
+            SimEvent::DeliverState { host } => self.deliver_state(host),
             SimEvent::SendSighting { host, run } => self.send_sighting(host, run),
-            SimEvent::SightingArrives { host } => self.heard(host),
+            SimEvent::SightingArrives { host } => self.on_sighting(host),
             SimEvent::Elect => self.elect(),
             SimEvent::Plan { term } => self.plan(term),
             SimEvent::Propose { term } => self.propose_planned(term),
             SimEvent::Deposed { term } => self.leaders.retain(|leader| leader.term != term),
-            SimEvent::Health { spot, pid, healthy } => self.health(spot, pid, healthy),
-            SimEvent::Exit { spot, pid } => self.exit(spot, pid),
-            SimEvent::Restart { spot, pid } => self.restart(spot, pid),
-            SimEvent::Gone { spot, pid } => self.gone(spot, pid),
-            SimEvent::MigrationEnds { spot, run } => self.migration_ends(spot, run),
-            SimEvent::Check { spot } => self.check(spot),
+            SimEvent::Health { instance, pid, healthy } => self.set_health(instance, pid, healthy),
+            SimEvent::Exit { instance, pid } => self.exit(instance, pid),
+            SimEvent::Restart { instance, pid } => self.restart(instance, pid),
+            SimEvent::Stopped { instance, pid } => self.on_stopped(instance, pid),
+            SimEvent::MigrationEnds { instance, run } => self.on_migration_exit(instance, run),
+            SimEvent::Check { instance } => self.run_health_check(instance),
             SimEvent::Start { host } => self.start_agent(host),
             SimEvent::RestartAgent { host } => self.restart_agent(host),
-            SimEvent::RemovePredecessor { host } => self.remove_old(host),
+            SimEvent::RemovePredecessor { host } => self.remove_predecessor(host),
             SimEvent::RetryEnrolment { host, run } => self.retry_enrolment(host, run),
             SimEvent::Evidence { host } => self.commit_departure(host),
-            SimEvent::CheckServing { host, boot } => self.must_serve(host, boot),
+            SimEvent::CheckServing { host, boot } => self.check_serving(host, boot),
             SimEvent::ClientRequest { proposal, tries } => self.try_client_request(proposal, tries),
-            SimEvent::LateRegistration { spot, leaves } => self.register_late(spot, leaves),
+            SimEvent::LateRegistration { instance, leaves } => self.register_late(instance, leaves),
             SimEvent::OperatorRound if self.scenario.has_advice => self.follow_advice(),
             SimEvent::OperatorRound => self.operator_round(),
         }
@@ -382,14 +382,14 @@ impl World {
     }
 
     /// The index of a host.
-    pub(crate) fn number(&self, host: &HostId) -> Option<HostNo> {
+    pub(crate) fn host_number(&self, host: &HostId) -> Option<HostNo> {
         self.names.get(host).copied()
     }
 
     /// Whether the fleet's record is of this machine, and not of a predecessor with the same name.
     pub(crate) fn is_recorded_machine(&self, host: HostNo) -> bool {
-        let here = &self.hosts[host];
-        self.fleet.hosts.get(&here.name).is_some_and(|known| known.state == here.state)
+        let node = &self.hosts[host];
+        self.fleet.hosts.get(&node.name).is_some_and(|known| known.state == node.state)
     }
 
     /// The index of a service.

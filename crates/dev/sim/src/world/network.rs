@@ -10,30 +10,30 @@ use crate::HostNo;
 pub(crate) struct Network {
     drop_inbound: BTreeMap<HostNo, u32>,
     drop_outbound: BTreeMap<HostNo, u32>,
-    apart: BTreeMap<(HostNo, HostNo), u32>,
+    cut_links: BTreeMap<(HostNo, HostNo), u32>,
     split: BTreeMap<u16, u32>,
 }
 
-fn count<K: Ord>(map: &mut BTreeMap<K, u32>, key: K, more: bool) {
+fn update_count<K: Ord>(map: &mut BTreeMap<K, u32>, key: K, increment: bool) {
     let times = map.entry(key).or_default();
-    *times = if more { *times + 1 } else { times.saturating_sub(1) };
+    *times = if increment { *times + 1 } else { times.saturating_sub(1) };
 }
 
 impl Network {
-    pub(crate) fn drop_inbound(&mut self, host: HostNo, begins: bool) {
-        count(&mut self.drop_inbound, host, begins);
+    pub(crate) fn drop_inbound(&mut self, host: HostNo, is_active: bool) {
+        update_count(&mut self.drop_inbound, host, is_active);
     }
 
-    pub(crate) fn drop_outbound(&mut self, host: HostNo, begins: bool) {
-        count(&mut self.drop_outbound, host, begins);
+    pub(crate) fn drop_outbound(&mut self, host: HostNo, is_active: bool) {
+        update_count(&mut self.drop_outbound, host, is_active);
     }
 
-    pub(crate) fn cut_link(&mut self, one: HostNo, other: HostNo, begins: bool) {
-        count(&mut self.apart, (one.min(other), one.max(other)), begins);
+    pub(crate) fn cut_link(&mut self, one: HostNo, other: HostNo, is_active: bool) {
+        update_count(&mut self.cut_links, (one.min(other), one.max(other)), is_active);
     }
 
-    pub(crate) fn split(&mut self, side: u16, begins: bool) {
-        count(&mut self.split, side, begins);
+    pub(crate) fn split(&mut self, side: u16, is_active: bool) {
+        update_count(&mut self.split, side, is_active);
     }
 
     pub(crate) fn heal(&mut self) {
@@ -42,14 +42,14 @@ impl Network {
 
     /// Whether messages from `from` reach `to`, if both are up.
     pub(crate) fn can_send(&self, from: HostNo, to: HostNo) -> bool {
-        let zero = |times: Option<&u32>| times.copied().unwrap_or_default() == 0;
-        let on = |side: u16, host: HostNo| side >> (host % 16) & 1;
-        let apart = |(side, times): (&u16, &u32)| *times > 0 && on(*side, from) != on(*side, to);
+        let is_clear = |times: Option<&u32>| times.copied().unwrap_or_default() == 0;
+        let side_of = |side: u16, host: HostNo| side >> (host % 16) & 1;
+        let separates = |(side, times): (&u16, &u32)| *times > 0 && side_of(*side, from) != side_of(*side, to);
         from == to
-            || zero(self.drop_outbound.get(&from))
-                && zero(self.drop_inbound.get(&to))
-                && zero(self.apart.get(&(from.min(to), from.max(to))))
-                && !self.split.iter().any(apart)
+            || is_clear(self.drop_outbound.get(&from))
+                && is_clear(self.drop_inbound.get(&to))
+                && is_clear(self.cut_links.get(&(from.min(to), from.max(to))))
+                && !self.split.iter().any(separates)
     }
 }
 
@@ -71,9 +71,9 @@ impl World {
     /// The hosts that vote: the oldest that have not departed.
     pub(crate) fn voters(&self) -> Vec<HostNo> {
         let is_member = |host: &HostNo| {
-            let here = &self.hosts[*host];
-            match self.fleet.hosts.get(&here.name) {
-                Some(record) => record.departed.is_none() && record.state == here.state,
+            let node = &self.hosts[*host];
+            match self.fleet.hosts.get(&node.name) {
+                Some(record) => record.departed.is_none() && record.state == node.state,
                 None => *host < self.scenario.hosts,
             }
         };

@@ -65,7 +65,7 @@ impl World {
     /// After the faults, the operator grants the hosts that wait for it.
     pub(super) fn restore_grants(&mut self) {
         for service in 0..self.services.len() {
-            if self.known(service).is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts) {
+            if self.service_record(service).is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts) {
                 self.grant_all_hosts(service);
             }
         }
@@ -101,12 +101,12 @@ impl World {
         let name = self.hosts[host].name.clone();
         for number in (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>() {
             let service = self.services[number].clone();
-            let here = self.fleet.hosts[&name].services.get(&service);
-            let Some((here, known)) = here.zip(self.fleet.services.get(&service)) else { continue };
+            let host_service = self.fleet.hosts[&name].services.get(&service);
+            let Some((host_service, known)) = host_service.zip(self.fleet.services.get(&service)) else { continue };
             let versions = if known.secrets.is_granted(&name) { &known.secrets.versions[..] } else { &[] };
             let held =
                 Held { versions: versions.iter().map(|version| version.id).collect(), ..Held::default() };
-            if self.hosts[host].disk_full != 0 || here.secrets == held {
+            if self.hosts[host].disk_full != 0 || host_service.secrets == held {
                 continue;
             }
             if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {

@@ -7,11 +7,11 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{SimEvent, Spot, World};
-use crate::{At, HostNo, ServiceNo, invariants::p24_jobs};
+use super::{SimEvent, Instance, World};
+use crate::{SimTime, HostNo, ServiceNo, invariants::p24_jobs};
 
 /// The time limit for settling, in milliseconds.
-pub(super) const LIMIT: At = 3 * 3600 * 1000;
+pub(super) const LIMIT: SimTime = 3 * 3600 * 1000;
 /// The time between two rounds of the operator, in milliseconds.
 pub(super) const ROUND: u64 = 30_000;
 
@@ -24,10 +24,10 @@ impl World {
     pub(super) fn operator_round(&mut self) {
         if self.is_settled() && p24_jobs::overdue(self).is_none() {
             self.over = true;
-            return self.check_invariants(|invariants, world| invariants.settled(world));
+            return self.check_invariants(|invariants, world| invariants.check_settled(world));
         }
         if self.settles_until < self.at {
-            let why = self.unsettled();
+            let why = self.describe_unsettled();
             return self.break_promise("liveness", why);
         }
         self.remove_dead_hosts();
@@ -49,7 +49,7 @@ impl World {
     /// Removes dead hosts. The cloud keeps reporting those that it knows of, and the operator removes the others.
     fn remove_dead_hosts(&mut self) {
         for host in 0..self.hosts.len() {
-            self.remove_old(host);
+            self.remove_predecessor(host);
             let known = self.fleet.hosts.get(&self.hosts[host].name);
             if self.hosts[host].terminated && known.is_some_and(|known| known.departed.is_none()) {
                 self.commit_departure(host);
@@ -96,32 +96,32 @@ impl World {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
             }
         }
-        for (host, here) in self.fleet.declaring(&self.services[number]) {
-            if here.parked.is_some() {
+        for (host, host_service) in self.fleet.declaring(&self.services[number]) {
+            if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
             let is_faulty = self
-                .number(host)
-                .zip(here.current.as_ref())
-                .is_some_and(|(index, current)| self.traits(number, &current.id).defect_on(index).is_some());
+                .host_number(host)
+                .zip(host_service.current.as_ref())
+                .is_some_and(|(index, current)| self.release_spec(number, &current.id).defect_on(index).is_some());
             let lacks_hosts = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
-            if here.excluded.is_some() && (lacks_hosts || service.active.is_none() && !is_faulty) {
+            if host_service.excluded.is_some() && (lacks_hosts || service.active.is_none() && !is_faulty) {
                 requests.push(Request::Include { host: host.clone() });
             }
             // A host that could not roll back keeps its slot until an operator breaks it.
-            if here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
+            if host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
                 requests.push(Request::BreakSlot { host: host.clone() });
             }
             // The agent reports an external deregistration, but does not undo it. A drain and an admit do.
-            let lost = self.number(host).is_some_and(|host_index| {
+            let lost = self.host_number(host).is_some_and(|host_index| {
                 self.instances(self.front(host_index, number))
-                    .any(|spot| self.standing(spot) == TargetHealth::Absent && self.serves(spot))
+                    .any(|instance| self.standing(instance) == TargetHealth::Absent && self.serves(instance))
             });
-            let quiet = service.active.is_none() && here.change.is_none() && here.parked.is_none();
+            let quiet = service.active.is_none() && host_service.change.is_none() && host_service.parked.is_none();
             if quiet
                 && lost
                 && self.scenario.service(number).headful
-                && here.availability == Availability::Out
+                && host_service.availability == Availability::Out
             {
                 requests.push(Request::Drain { host: host.clone() });
             }
@@ -141,8 +141,8 @@ impl World {
                 let out = self
                     .fleet
                     .declaring(name)
-                    .filter(|(_, here)| here.counts_toward_capacity() && here.change.is_none());
-                let out = out.filter(|(_, here)| here.availability != Availability::In);
+                    .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.change.is_none());
+                let out = out.filter(|(_, host_service)| host_service.availability != Availability::In);
                 out.map(|(host, _)| Request::Exclude { host: host.clone() }).collect()
             }
             _ => Vec::new(),
@@ -151,7 +151,7 @@ impl World {
 
     pub(super) fn is_settled(&self) -> bool {
         let services = (0..self.services.len()).all(|service| {
-            self.known(service).is_none_or(|known| known.active.is_none() && known.stopped.is_none())
+            self.service_record(service).is_none_or(|known| known.active.is_none() && known.stopped.is_none())
         });
         services
             && self.is_database_settled()
@@ -162,11 +162,11 @@ impl World {
     }
 
     fn host_is_settled(&self, host: HostNo, number: ServiceNo) -> bool {
-        let here = &self.hosts[host];
-        let Some(agent) = &here.agent else { return false };
+        let node = &self.hosts[host];
+        let Some(agent) = &node.agent else { return false };
         let ledger = agent.machines[number].host.ledger();
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return false };
-        let record = self.fleet.hosts.get(&here.name);
+        let record = self.fleet.hosts.get(&node.name);
         let Some(known) = record.and_then(|record| record.services.get(&self.services[number])) else {
             return false;
         };
@@ -175,7 +175,7 @@ impl World {
         // completed, the completed one has failed here, or its old release is faulty here.
         let stuck = ledger.change.as_ref().is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
         let is_faulty =
-            ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).defect_on(host).is_some());
+            ledger.serving.as_ref().is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
         let has_no_target =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
         let is_idle = ledger.change.is_none() && ledger.other().is_none()
@@ -186,12 +186,12 @@ impl World {
         let failed = known.failed.as_ref().map(|(release, _)| release);
         // A joiner whose own migration cannot succeed stays where it is, and a hold says so.
         let barred = wanted.is_some_and(|wanted| {
-            let failed = matches!(service.migration(wanted, &here.name), MigrationState::Failed { .. });
+            let failed = matches!(service.migration(wanted, &node.name), MigrationState::Failed { .. });
             let holds = self.leaders.last().map(|leader| leader.holds.as_slice()).unwrap_or_default();
             let has_hold = holds
                 .iter()
-                .any(|hold| hold.why.name() == "migration_failed" && hold.why.host() == Some(&here.name));
-            failed && has_hold && !self.traits(number, &wanted.id).migration_succeeds(&service.policy)
+                .any(|hold| hold.why.name() == "migration_failed" && hold.why.host() == Some(&node.name));
+            failed && has_hold && !self.release_spec(number, &wanted.id).migration_succeeds(&service.policy)
         });
         // Without a completed release, a process left by an exclusion or a failed rollback keeps running.
         let has_converged = wanted.is_none()
@@ -201,7 +201,7 @@ impl World {
             || self.awaits_newer_release(number)
             || service.mixed;
         let is_healthy = known.current.as_ref().is_none_or(|current| {
-            let is_faulty = self.traits(number, &current.id).defect_on(host).is_some();
+            let is_faulty = self.release_spec(number, &current.id).defect_on(host).is_some();
             is_faulty || known.availability == Availability::In && self.is_in_service(host, number)
         });
         known.change.is_none()
@@ -211,21 +211,21 @@ impl World {
 
     /// Whether a host receives and answers requests.
     pub(crate) fn is_in_service(&self, host: HostNo, service: ServiceNo) -> bool {
-        let mut sides = Spot::both(host, service).into_iter();
-        sides.any(|side| self.instances(side).all(|spot| self.is_spot_in_service(spot)))
+        let mut sides = Instance::both(host, service).into_iter();
+        sides.any(|side| self.instances(side).all(|instance| self.is_instance_in_service(instance)))
     }
 
     /// Whether an instance receives and answers requests.
-    pub(crate) fn is_spot_in_service(&self, spot: Spot) -> bool {
-        let spec = self.scenario.service(spot.service);
+    pub(crate) fn is_instance_in_service(&self, instance: Instance) -> bool {
+        let spec = self.scenario.service(instance.service);
         if spec.headful {
-            return self.routes(spot) && self.serves(spot);
+            return self.routes(instance) && self.serves(instance);
         }
-        let runs = self.keeper(spot).process().is_some_and(|process| !process.stopping);
-        runs && (!spec.probe || self.serves(spot))
+        let runs = self.keeper(instance).process().is_some_and(|process| !process.stopping);
+        runs && (!spec.probe || self.serves(instance))
     }
 
-    pub(super) fn unsettled(&self) -> String {
+    pub(super) fn describe_unsettled(&self) -> String {
         let holds = self.leaders.last().map(|leader| {
             leader.holds.iter().map(|hold| hold.why.to_string()).collect::<Vec<_>>().join("; ")
         });
@@ -241,13 +241,13 @@ impl World {
         }
         for host in (0..self.hosts.len()).filter(|host| !self.hosts[*host].terminated) {
             for service in (0..self.services.len()).filter(|service| !self.host_is_settled(host, *service)) {
-                let here = &self.hosts[host];
-                let ledger = here.agent.as_ref().map(|agent| agent.machines[service].host.ledger());
-                let record = self.fleet.hosts.get(&here.name);
+                let node = &self.hosts[host];
+                let ledger = node.agent.as_ref().map(|agent| agent.machines[service].host.ledger());
+                let record = self.fleet.hosts.get(&node.name);
                 let known = record.and_then(|record| record.services.get(&self.services[service]));
                 text.push_str(&format!("\nh{host} {service}: ledger {ledger:?}\n  known {known:?}"));
-                if let Some(agent) = &here.agent {
-                    let now = here.clock.read(self.at);
+                if let Some(agent) = &node.agent {
+                    let now = node.clock.read(self.at);
                     text.push_str(&format!("\n  sees {:?}", agent.machines[service].host.sighting(now)));
                 }
             }

@@ -1,4 +1,4 @@
-//! One instance or side of one service on one host: a keeper and a target.
+//! Service instances. Each has its own keeper and balancer target.
 
 use std::fmt;
 
@@ -10,78 +10,78 @@ use model::{
 use super::{Keeper, Target, World};
 use crate::{HostNo, ServiceNo};
 
-/// Keepers and targets of a service on a host: up to three instances on side A, and one on side B.
-pub(crate) const SPOTS: usize = 4;
+/// The most instances of a service on one host: three on side A, and one on side B.
+pub(crate) const MAX_INSTANCES: usize = 4;
 
-/// Identifies a place where a process can run.
+/// Identifies one instance of a service on a host, whether or not its process is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Spot {
+pub(crate) struct Instance {
     pub(crate) host: HostNo,
     pub(crate) service: ServiceNo,
     pub(crate) side: Side,
-    pub(crate) instance: u32,
+    pub(crate) index: u32,
 }
 
-impl Spot {
-    /// Side A, which also runs migrations.
+impl Instance {
+    /// The first instance of side A, which also runs migrations.
     pub(crate) fn first(host: HostNo, service: ServiceNo) -> Self {
-        Self { host, service, side: Side::A, instance: 0 }
+        Self { host, service, side: Side::A, index: 0 }
     }
 
     pub(crate) fn both(host: HostNo, service: ServiceNo) -> [Self; 2] {
-        [Side::A, Side::B].map(|side| Self { host, service, side, instance: 0 })
+        [Side::A, Side::B].map(|side| Self { host, service, side, index: 0 })
     }
 
     pub(crate) fn other(self) -> Self {
-        Self { side: self.side.other(), instance: 0, ..self }
+        Self { side: self.side.other(), index: 0, ..self }
     }
 
-    fn index(self) -> usize {
-        if self.side == Side::A { self.instance as usize } else { SPOTS - 1 }
+    fn array_index(self) -> usize {
+        if self.side == Side::A { self.index as usize } else { MAX_INSTANCES - 1 }
     }
 }
 
-impl fmt::Display for Spot {
+impl fmt::Display for Instance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "h{} {}{:?}{}", self.host, self.service, self.side, self.instance)
+        write!(f, "h{} {}{:?}{}", self.host, self.service, self.side, self.index)
     }
 }
 
 impl World {
-    pub(crate) fn keeper(&self, spot: Spot) -> &Keeper {
-        &self.hosts[spot.host].keepers[spot.service][spot.index()]
+    pub(crate) fn keeper(&self, instance: Instance) -> &Keeper {
+        &self.hosts[instance.host].keepers[instance.service][instance.array_index()]
     }
 
-    pub(super) fn keeper_mut(&mut self, spot: Spot) -> &mut Keeper {
-        &mut self.hosts[spot.host].keepers[spot.service][spot.index()]
+    pub(super) fn keeper_mut(&mut self, instance: Instance) -> &mut Keeper {
+        &mut self.hosts[instance.host].keepers[instance.service][instance.array_index()]
     }
 
-    pub(crate) fn target(&self, spot: Spot) -> &Target {
-        &self.balancers[spot.service].targets[spot.host][spot.index()]
+    pub(crate) fn target(&self, instance: Instance) -> &Target {
+        &self.balancers[instance.service].targets[instance.host][instance.array_index()]
     }
 
-    pub(super) fn target_mut(&mut self, spot: Spot) -> &mut Target {
-        &mut self.balancers[spot.service].targets[spot.host][spot.index()]
+    pub(super) fn target_mut(&mut self, instance: Instance) -> &mut Target {
+        &mut self.balancers[instance.service].targets[instance.host][instance.array_index()]
     }
 
     /// The ledger on disk.
-    pub(crate) fn ledger(&self, spot: Spot) -> &Ledger {
-        &self.hosts[spot.host].disks[spot.service].ledger
+    pub(crate) fn ledger(&self, instance: Instance) -> &Ledger {
+        &self.hosts[instance.host].disks[instance.service].ledger
     }
 
-    /// The first instance of the side that the ledger has in front.
-    pub(crate) fn front(&self, host: HostNo, service: ServiceNo) -> Spot {
-        Spot { host, service, side: self.hosts[host].disks[service].ledger.front(), instance: 0 }
+    /// The first instance of the ledger's front side.
+    pub(crate) fn front(&self, host: HostNo, service: ServiceNo) -> Instance {
+        Instance { host, service, side: self.hosts[host].disks[service].ledger.front(), index: 0 }
     }
 
-    /// All instances on the side of `spot`.
-    pub(crate) fn instances(&self, spot: Spot) -> impl Iterator<Item = Spot> + use<> {
-        let count = if spot.side == Side::A { self.scenario.service(spot.service).instances } else { 1 };
-        (0..count).map(move |instance| Spot { instance, ..spot })
+    /// All instances on the same side as `instance`.
+    pub(crate) fn instances(&self, instance: Instance) -> impl Iterator<Item = Instance> + use<> {
+        let count = if instance.side == Side::A { self.scenario.service(instance.service).instances } else { 1 };
+        (0..count).map(move |index| Instance { index, ..instance })
     }
 
-    /// The spot that a fault hits: any instance, or either side while both are in use.
-    pub(super) fn pick_instance(&mut self, host: HostNo, service: ServiceNo) -> Spot {
+    /// Picks the target of a fault: any instance, or either side while both are in use.
+    pub(super) fn pick_instance(&mut self, host: HostNo, service: ServiceNo) -> Instance {
         let front = self.front(host, service);
         let instances: Vec<_> = self.instances(front).collect();
         if instances.len() > 1 {
@@ -90,23 +90,23 @@ impl World {
         if self.ledger(front).other().is_some() && self.rng.one_in(2) { front.other() } else { front }
     }
 
-    /// All spots of a host.
-    pub(super) fn spots(&self, host: HostNo) -> impl Iterator<Item = Spot> + use<> {
-        let sides = (0..self.services.len()).flat_map(|service| Spot::both(host, service));
+    /// All instances on a host.
+    pub(super) fn host_instances(&self, host: HostNo) -> impl Iterator<Item = Instance> + use<> {
+        let sides = (0..self.services.len()).flat_map(|service| Instance::both(host, service));
         sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
     }
 
     /// Every process of a service, on any host.
-    pub(crate) fn processes(&self, service: ServiceNo) -> impl Iterator<Item = (Spot, &ReleaseId)> {
-        let sides = (0..self.hosts.len()).flat_map(move |host| Spot::both(host, service));
+    pub(crate) fn processes(&self, service: ServiceNo) -> impl Iterator<Item = (Instance, &ReleaseId)> {
+        let sides = (0..self.hosts.len()).flat_map(move |host| Instance::both(host, service));
         sides
             .flat_map(|side| self.instances(side))
-            .filter_map(|spot| Some((spot, &self.keeper(spot).process()?.release)))
+            .filter_map(|instance| Some((instance, &self.keeper(instance).process()?.release)))
     }
 
     /// The merged observation of the keepers of both sides.
-    pub(super) fn observed(&self, spot: Spot) -> Observation {
-        let [first, second] = Spot::both(spot.host, spot.service).map(|side| {
+    pub(super) fn observed(&self, instance: Instance) -> Observation {
+        let [first, second] = Instance::both(instance.host, instance.service).map(|side| {
             let all: Vec<_> = self.instances(side).map(|one| self.keeper(one).observed()).collect();
             merge_observations(&all, all.len())
         });

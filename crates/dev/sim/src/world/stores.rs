@@ -20,19 +20,19 @@ impl World {
         service: ServiceNo,
         release: &Release,
     ) -> Result<(), ObservedFault> {
-        let here = &mut self.hosts[host];
-        if here.store_empty > 0 || here.disk_full > 0 {
+        let node = &mut self.hosts[host];
+        if node.store_empty > 0 || node.disk_full > 0 {
             let text = format!("stage {}: not found", release.id);
             return Err(ObservedFault { kind: FaultKind::Transient, text });
         }
-        here.disks[service].corrupted.remove(&release.id);
-        here.disks[service].staged.insert(release.id.clone());
-        here.ever_staged[service].insert(release.id.clone());
+        node.disks[service].corrupted.remove(&release.id);
+        node.disks[service].staged.insert(release.id.clone());
+        node.ever_staged[service].insert(release.id.clone());
         Ok(())
     }
 
     /// Verifies a staged release, and unstages it if it is corrupted.
-    pub(super) fn is_staged(
+    pub(super) fn verify_staged(
         &mut self,
         host: HostNo,
         service: ServiceNo,

@@ -1,4 +1,4 @@
-//! P20: an alarm stops a rollout if it began during the rollout and has lasted, and only then.
+//! Promise P20 (alarms): an alarm stops a rollout if it began during the rollout and has lasted, and only then.
 
 use model::{
     RolloutId,
@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Applied, Gates, Moment, Verdict, is_down, require};
-use crate::{At, gates::sources::VALID_FOR, scenario::ms};
+use crate::{SimTime, gates::sources::VALID_FOR, scenario::ms};
 
 /// The true time in which the fastest clock advances by `ms`.
 fn at_least(ms: u64) -> u64 {
@@ -48,13 +48,13 @@ impl Gates {
     }
 
     /// The alarms keep guarding the hosts that a superseded rollout has changed.
-    pub(super) fn pass_on_guards(&mut self, applied: &Applied<'_>, old: &Rollout, new: RolloutId) {
+    pub(super) fn inherit_guards(&mut self, applied: &Applied<'_>, old: &Rollout, new: RolloutId) {
         let fleet = applied.before;
         let name = &old.service;
         let record = self.record.of(old);
         // A push to another service can supersede a joint push that has not started.
         let Some(successor) = applied.after.services[name].rollouts.get(&new) else { return };
-        let mut running = fleet.declaring(name).filter_map(|(_, here)| here.current.as_ref());
+        let mut running = fleet.declaring(name).filter_map(|(_, host_service)| host_service.current.as_ref());
         let has_canary = running.any(|release| !self.record.is_approved(name, release));
         // A joint fix does not wait for the alarm that has halted its predecessor.
         let is_joint_fix = old.is_halted() && !successor.joint.is_empty();
@@ -79,7 +79,7 @@ impl Gates {
         wanted: &AlarmReading,
         max_gap: u64,
         moment: Moment,
-    ) -> Option<(At, At)> {
+    ) -> Option<(SimTime, SimTime)> {
         let mut span = None;
         let mut newest = 0;
         let readings = self.sources.readings(rollout, alarm);
@@ -98,21 +98,21 @@ impl Gates {
 
     /// Whether the alarm is quiet, and has been for `lasting` since the time `after`. A comparison that lacks a group
     /// of hosts must have been read before the rollout goes beyond its canary.
-    pub(super) fn lets_pass(
+    pub(super) fn alarm_allows(
         &self,
         fleet: &Fleet,
         rollout: &Rollout,
         alarm: &Alarm,
-        after: Option<At>,
+        after: Option<SimTime>,
         moment: Moment,
     ) -> bool {
         let has = |state| {
-            fleet.declaring(&rollout.service).any(|(host, here)| {
-                let targets = here.change.iter().flat_map(|change| &change.to);
-                let mut releases = here.current.iter().chain(targets);
+            fleet.declaring(&rollout.service).any(|(host, host_service)| {
+                let targets = host_service.change.iter().flat_map(|change| &change.to);
+                let mut releases = host_service.current.iter().chain(targets);
                 let is_old = releases.all(|release| self.record.is_approved(&rollout.service, release));
                 rollout.parts.get(host).is_some_and(|it| it.state == state)
-                    && (state == PartState::Changed || !here.is_out() && is_old)
+                    && (state == PartState::Changed || !host_service.is_out() && is_old)
             })
         };
         if compares_hosts(alarm) && !(has(PartState::Changed) && has(PartState::Pending)) {

@@ -12,7 +12,7 @@ use model::{
     time::WallTime,
 };
 
-use super::{Gates, Planning, Record, Verdict, closed_contract_gate, require, together};
+use super::{Gates, Planning, Record, Verdict, closed_contract_gate, require, linked_rollouts};
 use crate::{
     coverage::Exception,
     gates::{operators::carry_out, sources::window_at, wait_label},
@@ -41,7 +41,7 @@ impl Gates {
             };
             if rollout
                 .and_then(|rollout| rollout.target.as_ref())
-                .is_some_and(|target| self.record.was_left(&hold.service, target))
+                .is_some_and(|target| self.record.was_rolled_back(&hold.service, target))
             {
                 self.hit_rare("rolled-back release at a gate");
             }
@@ -93,10 +93,10 @@ impl Gates {
         let is_new = matches!(wait, GateWait::Approval { .. } | GateWait::Frozen { .. })
             && !self.record.of(rollout).has_started;
         let has_work = rollout.parts.values().any(|it| it.state == PartState::Pending);
-        let is_stopped = together(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
-            fleet.declaring(&it.service).any(|(host, here)| {
-                here.current.is_none()
-                    && here.availability == Availability::Out
+        let is_stopped = linked_rollouts(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
+            fleet.declaring(&it.service).any(|(host, host_service)| {
+                host_service.current.is_none()
+                    && host_service.availability == Availability::Out
                     && it.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
             })
         });
@@ -128,7 +128,7 @@ impl Gates {
             self.hit("new host at a gate");
         }
         let is_idle = plan.acts.is_empty() && plan.holds.iter().all(|(it, _)| it.why != Why::LeaderLearning);
-        if !is_idle || fleet.declaring(name).all(|(_, here)| here.current.is_some() || here.change.is_some())
+        if !is_idle || fleet.declaring(name).all(|(_, host_service)| host_service.current.is_some() || host_service.change.is_some())
         {
             return Ok(());
         }
@@ -153,7 +153,7 @@ fn steps<'a>(plan: &'a Plan, name: &'a ServiceName) -> impl Iterator<Item = &'a 
     })
 }
 
-/// P10: the hold names a remedy, and each one ends it.
+/// Promise P10 (reasons): the hold names a remedy, and each one ends it.
 fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &GateWait) -> Verdict {
     let advice = hold.ends_when();
     require(advice.remedies().next().is_some(), "P10", || format!("no remedy is named for: {wait}"))?;
@@ -182,11 +182,11 @@ fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, 
     };
     let may_have_work = fleet.services.iter().any(|(name, service)| {
         rolls_back(service)
-            || fleet.declaring(name).any(|(_, here)| {
-                here.change.is_none()
-                    && (here.parked.is_some()
+            || fleet.declaring(name).any(|(_, host_service)| {
+                host_service.change.is_none()
+                    && (host_service.parked.is_some()
                         || service.stopped.is_some()
-                        || here.current.is_none() && service.active.is_none())
+                        || host_service.current.is_none() && service.active.is_none())
             })
     });
     if !may_have_work {

@@ -1,4 +1,4 @@
-//! P19: going forward is never a rollback. The record of what was rolled back is built from the log's events.
+//! Promise P19 (gates): going forward is never a rollback. The rollback history is built from the log's events.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +14,18 @@ pub(super) struct Lineage {
     /// Ordered by their last completion.
     completed: Vec<ReleaseId>,
     /// The releases that the service has gone back from, and that have not completed since.
-    left: BTreeSet<ReleaseId>,
+    rolled_back: BTreeSet<ReleaseId>,
     /// Those of them that a requested rollback has left.
     rejected: BTreeSet<ReleaseId>,
 }
 
 impl Lineage {
     fn complete(&mut self, target: &ReleaseId, is_rollback: bool) {
-        let was_left = self.left.remove(target);
-        let is_forward = self.rejected.remove(target) || (was_left && !is_rollback);
+        let was_rolled_back = self.rolled_back.remove(target);
+        let is_forward = self.rejected.remove(target) || (was_rolled_back && !is_rollback);
         let newer = self.completed.iter().skip_while(|release| *release != target).skip(1);
         if !is_forward {
-            self.left.extend(newer.clone().cloned());
+            self.rolled_back.extend(newer.clone().cloned());
             self.rejected.extend(newer.filter(|_| is_rollback).cloned());
         }
         self.completed.retain(|release| release != target);
@@ -36,7 +36,7 @@ impl Lineage {
         if push.kind == RolloutKind::Push && !push.has_changed_no_host() && push.target != rollback.target {
             let release = push.target.as_ref().map(|target| target.id.clone());
             if let Some(release) = release.filter(|release| self.completed.last() != Some(release))
-                && !self.left.insert(release.clone())
+                && !self.rolled_back.insert(release.clone())
             {
                 self.rejected.insert(release);
             }
@@ -45,22 +45,22 @@ impl Lineage {
 }
 
 impl Record {
-    pub(super) fn was_left(&self, service: &ServiceName, release: &Release) -> bool {
-        self.lineages.get(service).is_some_and(|lineage| lineage.left.contains(&release.id))
+    pub(super) fn was_rolled_back(&self, service: &ServiceName, release: &Release) -> bool {
+        self.lineages.get(service).is_some_and(|lineage| lineage.rolled_back.contains(&release.id))
     }
 
     /// Whether the release is the current one, or an earlier good one.
     pub(super) fn is_approved(&self, service: &ServiceName, release: &Release) -> bool {
-        self.lineages.get(service).is_some_and(|Lineage { completed, left, .. }| {
+        self.lineages.get(service).is_some_and(|Lineage { completed, rolled_back, .. }| {
             completed.last() == Some(&release.id)
-                || (completed.contains(&release.id) && !left.contains(&release.id))
+                || (completed.contains(&release.id) && !rolled_back.contains(&release.id))
         })
     }
 
     /// Whether the rollout is a rollback, or a push of an earlier good release.
     pub(super) fn goes_back(&self, rollout: &Rollout) -> bool {
         let is_good =
-            |target| self.is_approved(&rollout.service, target) && !self.was_left(&rollout.service, target);
+            |target| self.is_approved(&rollout.service, target) && !self.was_rolled_back(&rollout.service, target);
         match rollout.kind {
             RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
             RolloutKind::Restart => false,
@@ -90,7 +90,7 @@ impl Gates {
             if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none())
             {
                 let lineage = self.record.lineages.entry(name.clone()).or_default();
-                lineage.left.insert(from.clone());
+                lineage.rolled_back.insert(from.clone());
                 lineage.rejected.insert(from.clone());
             }
         }
@@ -111,16 +111,16 @@ impl Gates {
                     let is_earlier =
                         |id: &ReleaseId| lineage.completed.contains(id) && !lineage.rejected.contains(id);
                     let has_stayed = lineage.completed.last() == Some(target)
-                        && !applied.before.declaring(name).any(|(_, here)| {
-                            here.excluded.is_none()
-                                && here.parked.is_none()
-                                && here.current.as_ref().is_some_and(|current| is_earlier(&current.id))
+                        && !applied.before.declaring(name).any(|(_, host_service)| {
+                            host_service.excluded.is_none()
+                                && host_service.parked.is_none()
+                                && host_service.current.as_ref().is_some_and(|current| is_earlier(&current.id))
                         });
                     require(is_behind || has_stayed, "P19", || {
                         format!("the rollback {id} of {name} goes forward to {target}")
                     })?;
                     let current = lineage.completed.last().filter(|current| *current != target);
-                    lineage.left.extend(current.cloned());
+                    lineage.rolled_back.extend(current.cloned());
                     lineage.rejected.extend(current.cloned());
                     if name.is_system() {
                         self.hit_rare("system rollback");

@@ -1,5 +1,5 @@
-//! P19 and P20. The checks keep their own record of approvals, overrides, rollbacks and the freeze, and never read the
-//! fleet's.
+//! Checks promises P19 (gates) and P20 (alarms). The checks keep their own record of approvals, overrides, rollbacks
+//! and the freeze, and never read the fleet's.
 
 mod alarms;
 mod holds;
@@ -19,7 +19,7 @@ use model::{
 
 use super::{Gates, Moment, Planning, sources::window_at};
 use crate::{
-    At,
+    SimTime,
     invariants::{Applied, Verdict},
 };
 
@@ -47,7 +47,7 @@ struct RolloutRecord {
     /// No host has begun in its current wave, to which the wave gates apply.
     awaits_wave: bool,
     /// When its latest wave had soaked.
-    soaked: At,
+    soaked: SimTime,
     /// The alarms that must stop it when they fire.
     guards: BTreeSet<String>,
     /// The rollouts that it has taken over from, directly or not.
@@ -79,7 +79,7 @@ impl RolloutRecord {
 
 impl Gates {
     /// Checks a log entry that was decided at `moment`, and applied at `at`.
-    pub(crate) fn applied(&mut self, applied: &Applied<'_>, moment: Moment, at: At) -> Verdict {
+    pub(crate) fn on_entry(&mut self, applied: &Applied<'_>, moment: Moment, at: SimTime) -> Verdict {
         self.check_request(applied)?;
         self.check_quarantines(applied)?;
         self.check_passing(applied, moment, at)?;
@@ -111,7 +111,7 @@ fn new_events(fleet: &Fleet) -> Vec<&Event> {
 }
 
 /// The rollout, and those of other services that belong to the same push or the same downtime.
-fn together<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
+fn linked_rollouts<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
     // Each service has its own secrets, so the targets of one release can differ in their version.
     let release = |rollout: &'a Rollout| rollout.target.as_ref().map(|target| &target.id);
     let others = fleet.services.values().filter_map(Service::active).filter(move |it| {
@@ -124,7 +124,7 @@ fn together<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = 
 }
 
 fn is_down(fleet: &Fleet, rollout: &Rollout) -> bool {
-    together(fleet, rollout).any(|it| fleet.services[&it.service].is_down())
+    linked_rollouts(fleet, rollout).any(|it| fleet.services[&it.service].is_down())
 }
 
 fn is_closed(gate: &Gate, moment: Moment) -> bool {

@@ -1,4 +1,4 @@
-//! P19: no gate is passed while it is closed. The checks follow an entry's effects, so they also see handoffs.
+//! Promise P19 (gates): no closed gate is passed. The checks follow an entry's effects, so they also see handoffs.
 
 use model::{
     HostId,
@@ -11,12 +11,12 @@ use model::{
 
 use super::{
     Applied, Gates, Moment, Record, Verdict, closed_contract_gate, is_closed, is_down, new_events, require,
-    together,
+    linked_rollouts,
 };
-use crate::{At, coverage::Exception};
+use crate::{SimTime, coverage::Exception};
 
 impl Gates {
-    pub(super) fn check_passing(&mut self, applied: &Applied<'_>, moment: Moment, at: At) -> Verdict {
+    pub(super) fn check_passing(&mut self, applied: &Applied<'_>, moment: Moment, at: SimTime) -> Verdict {
         let fleet = applied.before;
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
@@ -31,8 +31,8 @@ impl Gates {
                 EventKind::WaveStarted { wave, hosts } => {
                     let is_later = *wave > 0 || exceeds_canary(&self.record, fleet, rollout, hosts);
                     self.record.entry(name, id).awaits_wave = is_later;
-                    self.may_start(fleet, rollout, moment)?;
-                    self.passes(fleet, rollout, is_later.then_some(GatePoint::Wave), moment)?;
+                    self.check_start_gates(fleet, rollout, moment)?;
+                    self.check_gates(fleet, rollout, is_later.then_some(GatePoint::Wave), moment)?;
                     if self.record.of(rollout).has_started {
                         self.guard(fleet, rollout);
                     }
@@ -43,13 +43,13 @@ impl Gates {
                     if fleet.services[name].active == Some(id)
                         && event.host.as_ref().is_some_and(|host| has_unused_grant(fleet, rollout, host)) =>
                 {
-                    self.host_begins(fleet, rollout)?;
+                    self.check_grant_use(fleet, rollout)?;
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
-                    self.pass_on_guards(applied, rollout, *by);
+                    self.inherit_guards(applied, rollout, *by);
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Completed } => {
-                    self.passes(fleet, rollout, Some(GatePoint::Done), moment)?;
+                    self.check_gates(fleet, rollout, Some(GatePoint::Done), moment)?;
                 }
                 EventKind::AlarmFired { alarm } => self.check_fired(applied, rollout, alarm, moment)?,
                 _ => (),
@@ -81,25 +81,25 @@ impl Gates {
                 && (follows_canary(&self.record, fleet, active)
                     || self.coverage.excuses(Exception::EmptyFirstWave, has_empty_wave))
             {
-                self.starts(fleet, active, moment)?;
+                self.check_and_mark_started(fleet, active, moment)?;
             }
             // A new host may have to migrate for the completed release.
             let migrated =
                 lock.map(|it| &it.release).filter(|it| !contracts && Some(*it) != service.last_completed());
             if migrated.is_some() && migrated == active.target.as_ref() {
-                self.starts(fleet, active, moment)?;
+                self.check_and_mark_started(fleet, active, moment)?;
                 let is_frozen =
                     self.record.freezes(active) && !self.record.goes_back(active) && !is_down(fleet, active);
                 require(!is_frozen, "P19", || format!("{name} migrates during a freeze"))?;
             }
-            for change in applied.after.declaring(name).filter_map(|(_, here)| applied.new_change(here)) {
+            for change in applied.after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service)) {
                 if change.purpose == Purpose::Rollout(active.id) {
-                    self.may_start(fleet, active, moment)?;
-                    self.passes(fleet, active, None, moment)?;
+                    self.check_start_gates(fleet, active, moment)?;
+                    self.check_gates(fleet, active, None, moment)?;
                     self.check_wave_grant(fleet, active, moment)?;
                 } else if change.purpose == Purpose::Converge && change.to.is_none() {
-                    self.starts(fleet, active, moment)?;
-                    for member in together(fleet, active) {
+                    self.check_and_mark_started(fleet, active, moment)?;
+                    for member in linked_rollouts(fleet, active) {
                         self.record.entry(&member.service, member.id).guards.clear();
                     }
                 }
@@ -109,30 +109,30 @@ impl Gates {
     }
 
     /// The first migration or stop passes the start gates of all services of the push.
-    fn starts(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
-        self.may_start(fleet, rollout, moment)?;
+    fn check_and_mark_started(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
+        self.check_start_gates(fleet, rollout, moment)?;
         self.mark_started(fleet, rollout);
         Ok(())
     }
 
     fn mark_started(&mut self, fleet: &Fleet, rollout: &Rollout) {
         if !self.record.of(rollout).has_started {
-            for member in together(fleet, rollout) {
+            for member in linked_rollouts(fleet, rollout) {
                 self.record.entry(&member.service, member.id).has_started = true;
             }
         }
     }
 
     /// Until the rollout has started, each wave and grant needs the start gates of all services of the push.
-    fn may_start(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
+    fn check_start_gates(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
         if self.record.of(rollout).has_started {
             return Ok(());
         }
-        for member in together(fleet, rollout) {
+        for member in linked_rollouts(fleet, rollout) {
             if self.record.of(member).has_started {
                 continue;
             }
-            if let Err(violation) = self.passes(fleet, member, Some(GatePoint::Start), moment) {
+            if let Err(violation) = self.check_gates(fleet, member, Some(GatePoint::Start), moment) {
                 let has_nothing_to_start = member.service != rollout.service && self.has_release(member);
                 if !self.coverage.excuses(Exception::NothingToStart, has_nothing_to_start) {
                     return Err(violation);
@@ -167,7 +167,7 @@ impl Gates {
 
     fn check_wave_grant(&self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
         let is_current =
-            together(fleet, rollout).all(|member| fleet.services[&member.service].changed <= moment.revision);
+            linked_rollouts(fleet, rollout).all(|member| fleet.services[&member.service].changed <= moment.revision);
         let is_held =
             is_current && self.awaited_gates(fleet, rollout).iter().any(|gate| is_closed(gate, moment));
         require(!is_held, "P19", || {
@@ -176,7 +176,7 @@ impl Gates {
     }
 
     /// A host uses its grant. Approvals may have been revoked since it got the grant.
-    fn host_begins(&mut self, fleet: &Fleet, rollout: &Rollout) -> Verdict {
+    fn check_grant_use(&mut self, fleet: &Fleet, rollout: &Rollout) -> Verdict {
         let record = self.record.of(rollout);
         for gate in self.awaited_gates(fleet, rollout) {
             require(gate.approvals as usize <= record.approvals(gate), "P19", || {
@@ -207,7 +207,7 @@ impl Gates {
     }
 
     /// The rollout passes `point`, or without one changes a host within its wave.
-    fn passes(
+    fn check_gates(
         &mut self,
         fleet: &Fleet,
         rollout: &Rollout,
@@ -231,7 +231,7 @@ impl Gates {
         if goes_back || is_down && point != Some(GatePoint::Start) {
             return Ok(());
         }
-        let passed = |what: &str| {
+        let describe = |what: &str| {
             format!(
                 "{} of {} passes {} despite {what}",
                 rollout.id,
@@ -241,30 +241,30 @@ impl Gates {
         };
         // During an outage, a freeze still holds a new push, unless that joins a running downtime.
         let joins_downtime =
-            is_down && together(fleet, rollout).any(|member| self.record.of(member).has_started);
-        require(joins_downtime || !self.record.freezes(rollout), "P19", || passed("the freeze"))?;
+            is_down && linked_rollouts(fleet, rollout).any(|member| self.record.of(member).has_started);
+        require(joins_downtime || !self.record.freezes(rollout), "P19", || describe("the freeze"))?;
         // A plan stays valid when only another service of its push has changed.
         let checks_sources = !is_down
-            && together(fleet, rollout).all(|it| fleet.services[&it.service].changed <= moment.revision);
+            && linked_rollouts(fleet, rollout).all(|it| fleet.services[&it.service].changed <= moment.revision);
         let record = self.record.of(rollout);
         for gate in service.policy.gates.iter().filter(|gate| !record.overridden.contains(&gate.name)) {
             let is_wave_at = |other| gate.at == GatePoint::Wave && point == Some(other);
             let is_due = point == Some(gate.at) || is_wave_at(GatePoint::Start) && rollout.downtime.requested;
             if is_due || is_wave_at(GatePoint::Done) {
                 require(gate.approvals as usize <= record.approvals(gate), "P19", || {
-                    passed(&format!("missing approvals of {}", gate.name))
+                    describe(&format!("missing approvals of {}", gate.name))
                 })?;
             }
             if is_due && checks_sources {
-                require(!is_closed(gate, moment), "P19", || passed(&format!("the window of {}", gate.name)))?;
+                require(!is_closed(gate, moment), "P19", || describe(&format!("the window of {}", gate.name)))?;
             }
         }
         for alarm in
             service.policy.alarms.iter().filter(|it| checks_sources && !record.overridden.contains(&it.name))
         {
             let after = matches!(point, Some(GatePoint::Wave | GatePoint::Done)).then_some(record.soaked);
-            require(self.lets_pass(fleet, rollout, alarm, after, moment), "P19", || {
-                passed(&format!("alarm {}", alarm.name))
+            require(self.alarm_allows(fleet, rollout, alarm, after, moment), "P19", || {
+                describe(&format!("alarm {}", alarm.name))
             })?;
         }
         Ok(())
@@ -291,7 +291,7 @@ fn passes_start(applied: &Applied<'_>, rollout: &Rollout) -> bool {
 fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
     let mut releases = fleet
         .declaring(&rollout.service)
-        .flat_map(|(_, here)| here.current.iter().chain(here.change.iter().flat_map(|it| &it.to)));
+        .flat_map(|(_, host_service)| host_service.current.iter().chain(host_service.change.iter().flat_map(|it| &it.to)));
     rollout.parts.values().any(|it| it.state == PartState::Changed)
         || releases.any(|it| !record.is_approved(&rollout.service, it))
 }
@@ -302,12 +302,12 @@ fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[Hos
     let service = &fleet.services[&rollout.service];
     let mut earlier = 0;
     let mut added = 0;
-    for (host, here) in
+    for (host, host_service) in
         fleet.declaring(&rollout.service).filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
     {
-        if here.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it)) {
+        if host_service.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it)) {
             earlier += 1;
-        } else if wave.contains(host) && here.change.is_none() {
+        } else if wave.contains(host) && host_service.change.is_none() {
             added += 1;
         }
     }

@@ -1,4 +1,4 @@
-//! The promises of the fleet.
+//! Checks the fleet-wide promises.
 
 use model::{
     RolloutId,
@@ -19,13 +19,13 @@ use crate::{
 type Violation = Option<(&'static str, String)>;
 
 impl World {
-    fn forbid(&mut self, violation: Violation) {
+    fn report_violation(&mut self, violation: Violation) {
         if let Some((promise, text)) = violation {
             self.require(false, promise, || text);
         }
     }
 
-    /// P1 holds for every service at the moment when a host may begin.
+    /// Checks promise P1 (capacity) for every service when a host asks to begin.
     pub(in crate::system) fn check_proposal(&mut self, act: &Act) {
         let Act::Report { host, report: Report::System(report), .. } = act else { return };
         let (SystemReport::Begin { fence, .. }, Some(record)) = (&**report, self.fleet.hosts.get(host))
@@ -35,20 +35,20 @@ impl World {
         if !record.system_change().is_some_and(|it| it.fence == *fence && it.phase == PhaseKind::Granted) {
             return;
         }
-        let spent = record.services.iter().find(|(name, here)| {
+        let spent = record.services.iter().find(|(name, host_service)| {
             let out =
                 self.fleet.declaring(name).filter(|(other, it)| *other != host && it.counted && it.is_out());
             let limit = self.fleet.max_unavailable(name) as usize;
-            here.counted && here.availability == Availability::In && limit <= out.count()
+            host_service.counted && host_service.availability == Availability::In && limit <= out.count()
         });
-        self.forbid(
+        self.report_violation(
             spent.map(|(name, _)| ("P1", format!("{host} begins, and the budget of {name} is spent"))),
         );
     }
 
     pub(in crate::system) fn check_entry(&mut self) {
         let slots = self.fleet.present().find_map(|(name, record)| self.slot_violation(name, record));
-        self.forbid(slots);
+        self.report_violation(slots);
         let events = self.fleet.events.iter().rev().take_while(|event| event.revision == self.fleet.revision);
         for event in events.cloned().collect::<Vec<_>>() {
             let is_system = event.service.as_ref() == Some(&self.system);
@@ -63,9 +63,9 @@ impl World {
                 (EventKind::Granted { to, .. }, id) => {
                     let system = &self.fleet.services[&self.system];
                     let reboots = id.is_some_and(|id| system.rollouts[&id].reboot.is_some());
-                    let is_barred =
+                    let is_quarantined =
                         !reboots && to.as_ref().is_some_and(|to| system.quarantine.contains_key(to));
-                    self.require(!is_barred, "P6", || "a quarantined system is granted".into());
+                    self.require(!is_quarantined, "P6", || "a quarantined system is granted".into());
                     event.host.iter().for_each(|host| self.check_voters(host_number(host)));
                 }
                 (EventKind::Resumed { .. }, _) => self.history.losses.clear(),
@@ -83,11 +83,11 @@ impl World {
 
     fn slot_violation(&self, host: &model::HostId, record: &Host) -> Violation {
         let system = record.system_change();
-        record.services.iter().filter(|(name, _)| !name.is_system()).find_map(|(name, here)| {
-            let is_consistent = match (system, &here.change) {
+        record.services.iter().filter(|(name, _)| !name.is_system()).find_map(|(name, host_service)| {
+            let is_consistent = match (system, &host_service.change) {
                 (Some(system), Some(own)) if own.purpose == Purpose::System => own.fence == system.fence,
                 (Some(_), own) => own.as_ref().is_some_and(|own| own.phase == PhaseKind::Parked),
-                (None, _) => !here.is_held_by_system(),
+                (None, _) => !host_service.is_held_by_system(),
             };
             if !is_consistent {
                 return Some(("P10", format!("{host} holds only one of the slots of @system and {name}")));
@@ -125,8 +125,8 @@ impl World {
         self.require(is_allowed, "P16", || "the fleet level rises above that of a previous system".into());
     }
 
-    /// P12: every host that took part runs and boots the system, or has rebooted. A rollback leaves the failed system
-    /// nowhere.
+    /// Promise P12 (outcomes): every host that took part runs and boots the system, or has rebooted. After a rollback,
+    /// no host runs the failed system.
     fn check_completed(&mut self, id: RolloutId) {
         let rollouts = &self.fleet.services[&self.system].rollouts;
         let rollout = &rollouts[&id];
@@ -155,10 +155,10 @@ impl World {
         if rollout.reboot.is_some() {
             self.hit("rolling reboot");
         }
-        self.forbid(violation);
+        self.report_violation(violation);
     }
 
-    /// P18: a system that has worked nowhere kills at most its canaries.
+    /// Promise P18 (canaries): a system that has worked nowhere kills at most its canaries.
     pub(in crate::system) fn check_loss(&mut self, host: HostNo) {
         let system = self.nodes[host].running;
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
@@ -176,7 +176,7 @@ impl World {
         });
     }
 
-    /// P10: a rollout that does not move has a hold.
+    /// Promise P10 (reasons): a rollout that does not move has a hold.
     pub(in crate::system) fn check_holds(&mut self) {
         let holds = &self.cluster.holds;
         for hold in holds.iter().filter(|hold| matches!(hold.why, Why::System { .. })) {
@@ -187,24 +187,24 @@ impl World {
                 && service.active.is_some()
                 && holds.iter().all(|hold| hold.service != **name)
         });
-        self.forbid(
+        self.report_violation(
             unexplained.map(|(name, _)| ("P10", format!("the rollout of {name} waits without a hold"))),
         );
     }
 
-    /// At rest, each host has the system that the fleet says, and that is the completed one unless a hold or an
-    /// operator says otherwise.
+    /// In an idle fleet, each host runs its recorded system. That must be the last completed one, unless a hold or an
+    /// operator's action explains the difference.
     pub(in crate::system) fn check_converged(&mut self) {
         let system = &self.fleet.services[&self.system];
-        let wrong = self.fleet.declaring(&self.system).find(|(name, here)| {
+        let wrong = self.fleet.declaring(&self.system).find(|(name, host_service)| {
             let host = host_number(name);
             let node = &self.nodes[host_number(name)];
-            let recorded = here.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
-            let is_true = recorded.is_none_or(|it| (it, it) == (node.running, node.default));
-            let is_current = system.last_completed().is_none_or(|it| here.current.as_ref() == Some(it));
+            let recorded = host_service.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
+            let matches_record = recorded.is_none_or(|it| (it, it) == (node.running, node.default));
+            let is_current = system.last_completed().is_none_or(|it| host_service.current.as_ref() == Some(it));
             let is_held = self.cluster.holds.iter().any(|hold| hold.service == self.system);
-            !((is_true || node.has_drifted || node.ledger.damaged) && (is_current || system.mixed || is_held))
+            !((matches_record || node.has_drifted || node.ledger.damaged) && (is_current || system.mixed || is_held))
         });
-        self.forbid(wrong.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))));
+        self.report_violation(wrong.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))));
     }
 }

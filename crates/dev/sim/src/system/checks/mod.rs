@@ -12,7 +12,7 @@ use model::{
 
 use super::scenario::{FLAWS, SystemNo};
 use crate::{
-    At,
+    SimTime,
     coverage::{Group, Names, labels},
 };
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct History {
     pub(super) migrations: BTreeMap<ReleaseId, Fence>,
-    began: BTreeMap<RolloutId, At>,
+    began: BTreeMap<RolloutId, SimTime>,
     /// The grants under which each system has killed a host, since the last `resume`.
     losses: Vec<(RolloutId, SystemNo, Fence)>,
     /// A trial has left a flawed system on a host, so services can fail outside of trials.
@@ -36,14 +36,14 @@ pub(super) struct TrialHistory {
     pub(super) is_ambiguous: bool,
     /// Another switch held the lock on the way back.
     pub(super) undo_was_blocked: bool,
-    began: At,
+    began: SimTime,
     /// The running system and the boot default at that time.
     before: (SystemNo, SystemNo),
     reboots_back: u32,
 }
 
 labels! {
-    pub(super) fn cut_label(Stage), CUTS:
+    pub(super) fn power_cut_label(Stage), POWER_CUTS:
     Stage::Created => "power cut: created",
     Stage::Preparing => "power cut: preparing",
     Stage::Activating => "power cut: activating",
@@ -70,7 +70,7 @@ labels! {
 /// The required coverage.
 pub(crate) const NAMES: Names = &[
     (Group::System, FLAWS),
-    (Group::System, CUTS),
+    (Group::System, POWER_CUTS),
     (Group::System, OUTCOMES),
     (Group::System, &["completed", "failed", "rolled back", "rollback failed", "aborted", "superseded"]),
     (Group::System, &["services_first", "budget_spent", "voter_needed", "system_change"]),

@@ -1,4 +1,4 @@
-//! The promises of one host's trial.
+//! Checks the promises for one host's trial.
 
 use model::{
     fleet::{Cause, PhaseKind},
@@ -13,7 +13,7 @@ use model::{
 
 use super::{TrialHistory, outcome_label};
 use crate::{
-    At, HostNo, ServiceNo,
+    SimTime, HostNo, ServiceNo,
     system::{
         World,
         node::Power,
@@ -27,7 +27,7 @@ const TRIAL_LIMIT: u64 = 120_000;
 impl World {
     pub(in crate::system) fn serves(&self, host: HostNo, service: ServiceNo) -> bool {
         self.is_healthy(host, service)
-            && (service != 0 || self.nodes[host].services[0].requests_until == At::MAX)
+            && (service != 0 || self.nodes[host].services[0].requests_until == SimTime::MAX)
     }
 
     fn new_flaw(&self, trial: &Trial) -> Option<Flaw> {
@@ -60,7 +60,7 @@ impl World {
         let reboots_back = node.history.reboots_back;
         let needs_drain = reboots || trial.plan.drains && matches!(action, Action::Activate(_));
         let is_drained = node.services.iter().all(|it| it.process.is_none() && it.requests_until <= self.at);
-        // The way back does not depend on an agent.
+        // Reverting must work without an agent.
         let is_excused = is_back && (node.history.is_ambiguous || node.agent.is_none());
         self.require(!needs_drain || is_drained || is_excused, "P4", || {
             format!("h{host} performs {action:?} undrained")
@@ -121,21 +121,21 @@ impl World {
         }
     }
 
-    /// P6: the release is blamed for its own flaws only, and without other faults it always is.
+    /// Promise P6 (quarantine): a release is blamed only for its own flaws, and always if there are no other faults.
     pub(in crate::system) fn check_ledger(&mut self, host: HostNo, ledger: &Ledger) {
         let node = &self.nodes[host];
         let Some((fence, End::Failed(failure))) = &ledger.ended else { return };
         let Some(trial) = node.trial.as_ref().filter(|it| it.fence == *fence) else { return };
         let flaw = self.new_flaw(trial);
         let is_blamed = failure.cause == Cause::Release;
-        let is_clear = !self.scenario.has_faults && self.scenario.kind == Kind::Nixos;
-        let is_right = match flaw {
+        let is_unambiguous = !self.scenario.has_faults && self.scenario.kind == Kind::Nixos;
+        let is_correct = match flaw {
             _ if self.history.has_flawed_host => true,
-            None => !is_clear && (!is_blamed || node.history.is_ambiguous),
-            Some(flaw) => is_blamed || !is_clear || flaw == Flaw::Fatal,
+            None => !is_unambiguous && (!is_blamed || node.history.is_ambiguous),
+            Some(flaw) => is_blamed || !is_unambiguous || flaw == Flaw::Fatal,
         };
-        let is_right = is_right || node.ledger.ended == ledger.ended;
-        self.require(is_right, "P6", || {
+        let is_correct = is_correct || node.ledger.ended == ledger.ended;
+        self.require(is_correct, "P6", || {
             format!("h{host} reports {failure:?} for a system with the flaw {flaw:?}")
         });
     }
@@ -147,9 +147,9 @@ impl World {
         effect: &Effect,
     ) {
         let node = &self.nodes[host];
-        let here = &node.services[service];
+        let local = &node.services[service];
         let problem = match effect {
-            Effect::Stop { .. } if here.process.is_some() && self.at < here.requests_until => {
+            Effect::Stop { .. } if local.process.is_some() && self.at < local.requests_until => {
                 "stops before its drain"
             }
             Effect::VerifyAndStart { .. }

@@ -11,10 +11,10 @@ use crate::{
     ServiceNo,
     invariants::p21_safe_advice,
     scenario::{Build, Flaw, Incident, Millis, Migration, ReleaseSpec},
-    world::{Spot, World},
+    world::{Instance, World},
 };
 
-/// More names than a run can use before P22 ends it.
+/// More names than a run can use within the limits of promise P22 (no dead end).
 static RELEASES: LazyLock<Vec<String>> =
     LazyLock::new(|| (0..1000).map(|number| format!("v{number}")).collect());
 
@@ -40,7 +40,7 @@ impl World {
         }
         let services: Vec<_> = only.map_or_else(|| self.scenario.sharing(0).collect(), |only| vec![only]);
         // CI does not know about rollbacks and restores.
-        let completed = self.known(services[0]).into_iter().flat_map(|it| &it.completed);
+        let completed = self.service_record(services[0]).into_iter().flat_map(|it| &it.completed);
         let base = completed.map(Release::generation).max().unwrap_or_default();
         build.is_next_generation |= base == 0;
         build.migrates |= build.is_next_generation;
@@ -51,7 +51,7 @@ impl World {
     }
 
     fn roll_back(&mut self, service: ServiceNo, is_far: bool) {
-        let Some(known) = self.known(service).filter(|_| self.on_call.steps.is_empty()) else { return };
+        let Some(known) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else { return };
         let partners = known.database.partners.clone();
         let current = known.last_completed().map_or(0, Release::generation);
         let to =
@@ -154,16 +154,16 @@ impl World {
         self.scenario.service(0).releases[number].release()
     }
 
-    pub(in crate::world) fn program_starts(&mut self, spot: Spot, release: &ReleaseId, task: Task) {
+    pub(in crate::world) fn on_program_start(&mut self, instance: Instance, release: &ReleaseId, task: Task) {
         if self.scenario.has_advice {
-            let release = self.traits(spot.service, release).release();
-            self.check_invariants(|_, world| p21_safe_advice::program_starts(world, &release, task));
+            let release = self.release_spec(instance.service, release).release();
+            self.check_invariants(|_, world| p21_safe_advice::on_program_start(world, &release, task));
             self.storage.start(&release, task);
         }
     }
 
     /// Draws whether a migration fails for a reason outside its release. The first one is spared.
-    pub(in crate::world) fn is_database_away(&mut self, release: &ReleaseId) -> bool {
+    pub(in crate::world) fn draw_database_outage(&mut self, release: &ReleaseId) -> bool {
         let fails = self.storage.data.generation() > 0 && !self.settling && self.rng.one_in(8);
         if fails {
             self.killed.extend(self.scenario.sharing(0).map(|service| (service, release.clone())));
@@ -174,16 +174,16 @@ impl World {
     /// A grant keeps the variables that it has read, so a correction takes effect only with a new grant.
     pub(in crate::world) fn has_wrong_variable(
         &mut self,
-        spot: Spot,
+        instance: Instance,
         release: &ReleaseId,
         fence: Fence,
     ) -> bool {
-        let is_wrong_now = self.on_call.wrong_until.get(&spot.service).is_some_and(|until| self.at < *until);
-        let is_changing = self.ledger(spot).change.as_ref().is_some_and(|change| change.fence == fence);
+        let is_wrong_now = self.on_call.wrong_until.get(&instance.service).is_some_and(|until| self.at < *until);
+        let is_changing = self.ledger(instance).change.as_ref().is_some_and(|change| change.fence == fence);
         let is_wrong = is_changing
-            && *self.on_call.has_read_wrong.entry((spot.host, spot.service, fence)).or_insert(is_wrong_now);
+            && *self.on_call.has_read_wrong.entry((instance.host, instance.service, fence)).or_insert(is_wrong_now);
         if is_wrong {
-            self.killed.insert((spot.service, release.clone()));
+            self.killed.insert((instance.service, release.clone()));
         }
         is_wrong
     }

@@ -18,7 +18,7 @@ use model::{
 pub(crate) use self::storage::{Data, Storage};
 use super::{SimEvent, World};
 use crate::{
-    At, Coverage, HostNo, ServiceNo,
+    SimTime, Coverage, HostNo, ServiceNo,
     coverage::{EXCEPTIONS, Group, Names},
     invariants::p22_no_dead_end,
 };
@@ -41,25 +41,25 @@ pub(crate) struct OnCall {
     /// The service for which `stop --wait` is running.
     stopping: Option<ServiceNo>,
     /// The operator watches a rollout until then, instead of choosing new advice.
-    watches_until: At,
+    watches_until: SimTime,
     /// The commands since the faults ended.
     pub(crate) commands: u32,
     /// When each service's wrong variable is corrected.
-    wrong_until: BTreeMap<ServiceNo, At>,
+    wrong_until: BTreeMap<ServiceNo, SimTime>,
     has_read_wrong: BTreeMap<(HostNo, ServiceNo, Fence), bool>,
     pub(super) coverage: Coverage,
 }
 
 impl World {
-    /// One round: the operator reads `status`, and follows one advice.
+    /// One round: the operator reads `status`, and follows one of its suggestions.
     pub(super) fn follow_advice(&mut self) {
-        // Slow progress must not use up the commands, so the operator becomes more patient with each.
+        // The pause grows with each command, so that slow progress does not exhaust the command limit.
         let pause = self.rng.between(500, 4000) + 500 * u64::from(self.on_call.commands);
         self.schedule(pause, SimEvent::OperatorRound);
         if self.settling && p22_no_dead_end::is_overdue(self) {
             return self.break_promise(
                 "P22",
-                format!("after {} commands, {}", self.on_call.commands, self.unsettled()),
+                format!("after {} commands, {}", self.on_call.commands, self.describe_unsettled()),
             );
         }
         let Some(leader) = self.working_leader().and(self.leaders.last()) else { return };
@@ -69,7 +69,7 @@ impl World {
             self.readmit_hosts(&holds);
             self.over = self.on_call.steps.is_empty()
                 && plan.acts.is_empty()
-                && p22_no_dead_end::is_back(self, &holds);
+                && p22_no_dead_end::has_recovered(self, &holds);
         }
         if self.on_call.stopping.is_some_and(|service| !self.has_stopped(service)) {
             let mut choices = holds.iter().flat_map(|hold| self.choices(hold)).flatten();
@@ -93,18 +93,18 @@ impl World {
 
     /// Ends the drains and exclusions, which were meant for the time of a fault, and lets rebuilt hosts rejoin.
     fn readmit_hosts(&mut self, holds: &[Hold]) {
-        (0..self.hosts.len()).for_each(|host| self.remove_old(host));
+        (0..self.hosts.len()).for_each(|host| self.remove_predecessor(host));
         let fleet = self.fleet.clone();
         for (service, name) in self.services.clone().iter().enumerate() {
-            for (host, _) in fleet.declaring(name).filter(|(_, here)| here.parked.is_some()) {
+            for (host, _) in fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some()) {
                 let _ = self.request(service, Request::Admit { host: host.clone() });
             }
             // An exclusion that lets a rollout proceed lasts until its end.
             let is_missed = holds
                 .iter()
                 .any(|hold| hold.needs_person && matches!(hold.why, Why::NoHosts | Why::Blocked { .. }));
-            let is_over = is_missed || self.known(service).is_some_and(|it| it.active.is_none());
-            for (host, _) in fleet.declaring(name).filter(|(_, here)| is_over && here.excluded.is_some()) {
+            let is_over = is_missed || self.service_record(service).is_some_and(|it| it.active.is_none());
+            for (host, _) in fleet.declaring(name).filter(|(_, host_service)| is_over && host_service.excluded.is_some()) {
                 let _ = self.request(service, Request::Include { host: host.clone() });
             }
         }
@@ -112,11 +112,11 @@ impl World {
 
     /// Whether `stop --wait` returns.
     fn has_stopped(&self, service: ServiceNo) -> bool {
-        self.known(service).is_some_and(|known| known.migration_lock.is_none())
-            && self.fleet.declaring(&self.services[service]).all(|(_, here)| {
-                here.change
+        self.service_record(service).is_some_and(|known| known.migration_lock.is_none())
+            && self.fleet.declaring(&self.services[service]).all(|(_, host_service)| {
+                host_service.change
                     .as_ref()
-                    .map_or(here.current.is_none(), |change| change.phase == PhaseKind::Parked)
+                    .map_or(host_service.current.is_none(), |change| change.phase == PhaseKind::Parked)
             })
     }
 
@@ -149,7 +149,7 @@ impl World {
         let advice = hold.ends_when();
         let applicable = advice.choices().into_iter().filter(|steps| self.applies(hold, steps[0]));
         let mut choices: Vec<Vec<Remedy>> = applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
-        // This advice asks in words for an update or a stop of the service.
+        // This advice has no command. Its text suggests updating or stopping the service.
         if let Why::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
             && !self.is_off(host)
         {
@@ -158,7 +158,7 @@ impl World {
                 choices.push(vec![Remedy::Stop(service.clone())]);
             }
         }
-        // This one asks in words for a push of the same release.
+        // The text of this advice suggests pushing the same release.
         if let Why::Blocked { obstacle: Obstacle::NoBackupHost { service } } = &hold.why
             && *service != hold.service
         {
@@ -167,7 +167,7 @@ impl World {
         // This advice lets the operator choose a host that will be down for a long time.
         if let Why::BudgetSpent { out, .. } = &hold.why {
             let is_down = |host| {
-                self.number(host)
+                self.host_number(host)
                     .is_some_and(|host| !self.is_in_service(host, self.service_no(&hold.service)))
             };
             choices.extend(
@@ -182,8 +182,8 @@ impl World {
     fn applies(&self, hold: &Hold, remedy: &Remedy) -> bool {
         // Half of the operators never override a guarantee for a live host, so the other remedies must suffice.
         let overrides = self.scenario.seed.is_multiple_of(2);
-        let traits = |release: &ReleaseId| self.traits(self.service_no(&hold.service), release);
-        let migration_succeeds = |release| traits(release).migration.is_none_or(|it| it.code == 0);
+        let release_spec = |release: &ReleaseId| self.release_spec(self.service_no(&hold.service), release);
+        let migration_succeeds = |release| release_spec(release).migration.is_none_or(|it| it.code == 0);
         match remedy {
             // Another fix would only replace the one that is staging.
             Remedy::PushFix(_) => {
@@ -201,14 +201,14 @@ impl World {
                 migration_succeeds(release)
             }
             Remedy::ReleaseQuarantine(release, _) => {
-                !self.settling || (migration_succeeds(release) && traits(release).defect.is_none())
+                !self.settling || (migration_succeeds(release) && release_spec(release).defect.is_none())
             }
             // A cause within the release cannot be fixed without a push.
             Remedy::Restart(service) => {
                 !self.settling
                     || self.fleet.services[service]
                         .last_completed()
-                        .is_none_or(|it| traits(&it.id).defect.is_none())
+                        .is_none_or(|it| release_spec(&it.id).defect.is_none())
             }
             Remedy::ListLocks(_) | Remedy::Exclude(None, _) => false,
             _ => true,
@@ -235,13 +235,13 @@ impl World {
     }
 
     fn is_off(&self, host: &HostId) -> bool {
-        self.number(host).is_some_and(|host| !self.hosts[host].power)
+        self.host_number(host).is_some_and(|host| !self.hosts[host].power)
     }
 
     /// The named member, or any member, if it is permanently gone.
     fn gone_host(&self, named: Option<&HostId>) -> Option<HostNo> {
         let members = self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
-        members.filter_map(|(host, _)| self.number(host)).find(|host| self.hosts[*host].terminated)
+        members.filter_map(|(host, _)| self.host_number(host)).find(|host| self.hosts[*host].terminated)
     }
 
     fn service_no(&self, name: &ServiceName) -> ServiceNo {

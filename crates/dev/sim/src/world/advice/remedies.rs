@@ -1,4 +1,4 @@
-//! Carries out the steps of an advice.
+//! Executes the commands that the advice suggests.
 
 use model::{
     Policy, ReleaseId, Revision, ServiceName,
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How long the operator watches a rollout before reading `status` again, in milliseconds.
-const WATCH: u64 = 4000;
+const WATCH_MS: u64 = 4000;
 
 labels! {
     pub(super) fn remedy_label(Remedy), REMEDIES:
@@ -50,7 +50,7 @@ impl World {
             Refusal::Busy { .. }
             | Refusal::HostNotFree { .. }
             | Refusal::Rejected(Rejection::RollingBack { .. }) => {
-                self.on_call.watches_until = self.at + WATCH;
+                self.on_call.watches_until = self.at + WATCH_MS;
                 return self.hit("hint: busy");
             }
             Refusal::Rejected(Rejection::TargetQuarantined { release, service }) => {
@@ -78,7 +78,7 @@ impl World {
     fn carry_out(&mut self, remedy: &Remedy) -> Result<(), Refusal> {
         let (service, request) = match remedy.clone() {
             Remedy::PushFix(services) => {
-                self.on_call.watches_until = self.at + WATCH;
+                self.on_call.watches_until = self.at + WATCH_MS;
                 let services = services.iter().map(|name| self.service_no(name)).collect();
                 return match self.on_call.release.take() {
                     Some((release, downtime)) => self.push_with_hints(services, &release, downtime),
@@ -97,7 +97,7 @@ impl World {
             }
             Remedy::Stop(service) => {
                 self.request(self.service_no(&service), Request::Stop)?;
-                self.on_call.watches_until = self.at + WATCH;
+                self.on_call.watches_until = self.at + WATCH_MS;
                 self.on_call.stopping = Some(self.service_no(&service));
                 return Ok(());
             }
@@ -106,7 +106,7 @@ impl World {
                 return Ok(());
             }
             Remedy::RecordRestore(backup, generation, service) => {
-                self.check_invariants(|_, world| p21_safe_advice::names_backup(world, backup, generation));
+                self.check_invariants(|_, world| p21_safe_advice::check_advised_backup(world, backup, generation));
                 self.finish_restore(self.storage.backups.get(&backup).cloned().unwrap_or_default(), backup);
                 (service, Request::RecordRestore { backup })
             }
@@ -147,7 +147,7 @@ impl World {
     /// Begins to overwrite the database. Returns whether this attempt succeeds.
     fn try_restore(&mut self) -> bool {
         self.storage.is_restoring = true;
-        self.check_invariants(|_, world| p21_safe_advice::restore_starts(world));
+        self.check_invariants(|_, world| p21_safe_advice::check_restore_start(world));
         let fails = !self.settling && self.rng.one_in(3);
         if fails {
             self.hit("a restore fails halfway");
@@ -163,9 +163,9 @@ impl World {
         storage.before_restore = self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
     }
 
-    /// The result of "check what it did".
+    /// The verdict of an operator who inspects the database.
     fn true_verdict(&mut self, service: ServiceNo, id: &ReleaseId) -> Verdict {
-        let contract = self.known(service).and_then(|it| it.contract.as_ref());
+        let contract = self.service_record(service).and_then(|it| it.contract.as_ref());
         let data = &self.storage.data;
         match contract.filter(|it| it.release.id == *id && it.state != MigrationState::Never) {
             Some(it) if data.contracted.contains(&it.release.generation()) => Verdict::Succeeded,
@@ -191,6 +191,6 @@ fn as_request(remedy: Remedy) -> (ServiceName, Request) {
         Remedy::BreakSlot(host, service) => (service, Request::BreakSlot { host }),
         Remedy::BreakMigrationLock(service) => (service, Request::BreakMigrationLock),
         Remedy::Exclude(Some(host), Some(service)) => (service, Request::Exclude { host }),
-        other => unreachable!("these scenarios give no cause to {other}"),
+        other => unreachable!("unexpected remedy: {other}"),
     }
 }

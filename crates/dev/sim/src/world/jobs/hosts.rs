@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    At, HostNo, ServiceNo,
+    SimTime, HostNo, ServiceNo,
     coverage::Group,
     world::{Origin, World},
 };
@@ -18,8 +18,8 @@ pub(crate) struct JobProcess {
     pub(crate) host: HostNo,
     pub(crate) service: ServiceNo,
     pub(crate) run: JobRun,
-    pub(crate) began: At,
-    pub(crate) ends: At,
+    pub(crate) began: SimTime,
+    pub(crate) ends: SimTime,
     end: JobEnd,
 }
 

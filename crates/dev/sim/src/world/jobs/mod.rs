@@ -88,7 +88,7 @@ impl World {
                 self.ask(service, Request::RunJob { job: job.parse().expect("a valid name"), host: None });
             }
             JobEvent::BreakLocks { service } => {
-                let jobs = self.known(service).map(|known| known.jobs.clone()).unwrap_or_default();
+                let jobs = self.service_record(service).map(|known| known.jobs.clone()).unwrap_or_default();
                 for run in jobs.values().filter_map(|job| job.lock.as_ref()) {
                     self.ask(
                         service,
