@@ -313,7 +313,7 @@ mod tests {
     use super::*;
     use crate::{
         runtime::Runtime,
-        testing::{Order, Tally},
+        testing::{TallyCommand, Tally},
     };
 
     #[tokio::test]
@@ -327,11 +327,11 @@ mod tests {
         let options = Options::new(id.clone(), "blue".parse().unwrap(), dir.path().to_owned());
         let node = Node::<Tally>::open(options).await.unwrap();
         node.bootstrap(BTreeMap::from([(id, "127.0.0.1:9".parse().unwrap())])).await.unwrap();
-        node.propose(Order::Add(1), Duration::MAX).await.unwrap();
+        node.propose(TallyCommand::Add(1), Duration::MAX).await.unwrap();
 
         node.inner.store.close();
         let within = Duration::from_secs(30);
-        let refused = node.propose(Order::Add(1), within).await.unwrap_err();
+        let refused = node.propose(TallyCommand::Add(1), within).await.unwrap_err();
         // The entry may have been replicated before the disk failed, so the next leader may commit it.
         assert!(
             matches!(&refused, ProposeError::StoppedMeanwhile { reason } if reason.contains("closed")),
@@ -340,9 +340,9 @@ mod tests {
         assert!(refused.may_still_commit());
         let mut status = node.status();
         let stopped = tokio::time::timeout(within, status.wait_for(|now| now.role == Role::Stopped)).await;
-        let failure = stopped.expect("it did not stop").unwrap().failure.clone();
+        let failure = stopped.expect("node should stop").unwrap().failure.clone();
         assert!(failure.is_some_and(|failure| failure.contains("the store is closed")));
-        let refused = node.propose(Order::Add(1), within).await.unwrap_err();
+        let refused = node.propose(TallyCommand::Add(1), within).await.unwrap_err();
         assert!(matches!(refused, ProposeError::Stopped { .. }), "{refused}");
         assert!(!refused.may_still_commit(), "nothing was sent anywhere this time");
         assert!(!node.confirm_leader(within).await);

@@ -161,7 +161,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3600);
 
-    fn of(vote: u64, name: &str, bytes: u64) -> TransferInfo<u64> {
+    fn transfer_info(vote: u64, name: &str, bytes: u64) -> TransferInfo<u64> {
         TransferInfo { vote, of: name.to_owned(), bytes }
     }
 
@@ -172,67 +172,67 @@ mod tests {
     #[tokio::test]
     async fn finish_requires_all_parts_and_valid_checksum() {
         let parts = SnapshotBuffer::new(LONG);
-        let small = parts.finish(&of(1, "a", 3), 0, b"all".to_vec(), &sum("all"));
-        assert_eq!(small, Ok(b"all".to_vec()), "a small one has no parts");
-        let a = of(1, "a", 7);
+        let small = parts.finish(&transfer_info(1, "a", 3), 0, b"all".to_vec(), &sum("all"));
+        assert_eq!(small, Ok(b"all".to_vec()), "small snapshot should need no parts");
+        let a = transfer_info(1, "a", 7);
         let whole = sum("onetwo!");
         assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "a repeated part is ignored");
-        assert_eq!(parts.finish(&of(1, "a", 10), 9, b"!".to_vec(), &whole), Err(PartError::Missing));
-        assert_eq!(parts.finish(&of(1, "b", 7), 6, b"!".to_vec(), &whole), Err(PartError::Missing));
+        assert_eq!(parts.finish(&transfer_info(1, "a", 10), 9, b"!".to_vec(), &whole), Err(PartError::Missing));
+        assert_eq!(parts.finish(&transfer_info(1, "b", 7), 6, b"!".to_vec(), &whole), Err(PartError::Missing));
         assert_eq!(parts.finish(&a, 6, b"!".to_vec(), &whole), Ok(b"onetwo!".to_vec()));
         assert_eq!(
             parts.finish(&a, 6, b"!".to_vec(), &whole),
             Err(PartError::Missing),
-            "it is handed out once"
+            "snapshot should be returned only once"
         );
 
         for (end, info) in [("?", 7), ("", 7)] {
-            let a = of(1, "a", info);
+            let a = transfer_info(1, "a", info);
             parts.take(&a, 0, b"onetwo").unwrap();
             let refused = parts.finish(&a, 6, end.as_bytes().to_vec(), &whole);
             assert!(matches!(refused, Err(PartError::Damaged { .. })), "{end}: {refused:?}");
         }
-        let refused = parts.finish(&of(1, "a", 3), 0, b"alk".to_vec(), &sum("all"));
+        let refused = parts.finish(&transfer_info(1, "a", 3), 0, b"alk".to_vec(), &sum("all"));
         assert!(matches!(refused, Err(PartError::Damaged { .. })), "{refused:?}");
-        assert!(parts.slot().transfer.is_none(), "nothing is left of any of them");
+        assert!(parts.slot().transfer.is_none(), "no transfer should remain");
     }
 
     #[tokio::test]
     async fn announced_size_and_limit_are_enforced() {
         let parts = SnapshotBuffer::new(LONG);
         let huge = STATE_LIMIT_BYTES + 1;
-        assert_eq!(parts.take(&of(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
-        assert_eq!(parts.take(&of(1, "a", 5), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&of(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
-        assert_eq!(parts.finish(&of(1, "a", 5), 3, b"two".to_vec(), ""), Err(PartError::Overrun(5)));
-        assert_eq!(parts.take(&of(1, "a", 6), 3, b"two"), Ok(0), "it is not the one that was announced");
+        assert_eq!(parts.take(&transfer_info(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
+        assert_eq!(parts.take(&transfer_info(1, "a", 5), 0, b"one"), Ok(3));
+        assert_eq!(parts.take(&transfer_info(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
+        assert_eq!(parts.finish(&transfer_info(1, "a", 5), 3, b"two".to_vec(), ""), Err(PartError::Overrun(5)));
+        assert_eq!(parts.take(&transfer_info(1, "a", 6), 3, b"two"), Ok(0), "part with a different size should be ignored");
         assert_eq!(parts.slot().transfer.as_ref().map(|transfer| transfer.state.len()), Some(3));
     }
 
     #[tokio::test]
     async fn new_transfer_replaces_old_unless_deposed() {
         let parts = SnapshotBuffer::new(LONG);
-        parts.take(&of(1, "a", 6), 0, b"one").unwrap();
-        assert_eq!(parts.take(&of(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
-        assert_eq!(parts.take(&of(2, "b", 6), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&of(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
-        assert_eq!(parts.take(&of(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
+        parts.take(&transfer_info(1, "a", 6), 0, b"one").unwrap();
+        assert_eq!(parts.take(&transfer_info(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
+        assert_eq!(parts.take(&transfer_info(2, "b", 6), 0, b"one"), Ok(3));
+        assert_eq!(parts.take(&transfer_info(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
+        assert_eq!(parts.take(&transfer_info(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
     }
 
     #[tokio::test]
     async fn abandoned_transfer_expires() {
         let parts = SnapshotBuffer::new(Duration::from_millis(200));
-        parts.take(&of(1, "a", 9), 0, b"one").unwrap();
+        parts.take(&transfer_info(1, "a", 9), 0, b"one").unwrap();
         let deadline = Instant::now() + LONG / 60;
         while parts.slot().transfer.is_some() {
-            assert!(Instant::now() < deadline, "deadline has elapsed: it is still there");
+            assert!(Instant::now() < deadline, "deadline has elapsed: transfer did not expire");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
+        assert_eq!(parts.take(&transfer_info(1, "a", 9), 3, b"two"), Ok(0), "the sender must start over");
         // A new transfer gets a fresh timeout.
-        parts.take(&of(1, "a", 9), 0, b"one").unwrap();
+        parts.take(&transfer_info(1, "a", 9), 0, b"one").unwrap();
         let slot = parts.slot();
         assert_eq!((slot.generation, slot.transfer.is_some()), (2, true));
     }

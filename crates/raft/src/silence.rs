@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_leader_is_silent_three_timeouts_in_four() {
+    fn leader_silence_is_periodic_after_quorum_loss() {
         for (eighths, silent) in [
             (0, false),
             (7, false),

@@ -10,14 +10,14 @@ use crate::Machine;
 pub(crate) struct Tally(u64);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Order {
+pub(crate) enum TallyCommand {
     Add(u64),
 }
 
 impl Machine for Tally {
-    type Command = Order;
+    type Command = TallyCommand;
     type Reply = u64;
-    fn apply(&mut self, _: Revision, Order::Add(amount): &Order) -> u64 {
+    fn apply(&mut self, _: Revision, TallyCommand::Add(amount): &TallyCommand) -> u64 {
         self.0 += amount;
         self.0
     }

@@ -1,11 +1,11 @@
 //! A node's detection of whether it is still an active member.
 
-use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, TallyCommand, WAIT_TIMEOUT, id, ids};
 use raft::NodeId;
 use tokio::time::{Instant, sleep};
 
 /// Waits until exactly the nodes in `wanted` report that they are active members.
-async fn until_active(group: &Group, what: &str, wanted: &[&NodeId]) {
+async fn wait_for_active(group: &Group, what: &str, wanted: &[&NodeId]) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let active: Vec<&NodeId> =
@@ -23,12 +23,12 @@ async fn until_active(group: &Group, what: &str, wanted: &[&NodeId]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replaced_voter_detects_its_removal() {
-    let mut group = Group::formed(["a", "b", "c"]).await;
-    group.commit(Order::Add(1)).await;
+    let mut group = Group::bootstrapped(["a", "b", "c"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let gone = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     group.start("d").await;
-    until_active(&group, "an empty node is inactive", &[&id("a"), &id("b"), &id("c")]).await;
+    wait_for_active(&group, "an empty node is inactive", &[&id("a"), &id("b"), &id("c")]).await;
 
     let node = group.hosts[&leader].node.clone();
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
@@ -36,38 +36,38 @@ async fn replaced_voter_detects_its_removal() {
     voters.remove(&gone);
     node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
     let wanted: Vec<&NodeId> = voters.iter().collect();
-    until_active(&group, "the replaced voter has noticed", &wanted).await;
+    wait_for_active(&group, "the replaced voter has noticed", &wanted).await;
     // The removed node was not notified, so its own membership still includes it.
     let status = group.hosts[&gone].node.status().borrow().clone();
     assert!(status.address(&gone).is_some(), "{status:?}");
 
     // Heartbeats keep the other nodes active while the group is idle, and the removed node can rejoin.
     sleep(group.timers.election_max * 4).await;
-    until_active(&group, "the others still take part", &wanted).await;
+    wait_for_active(&group, "the others still take part", &wanted).await;
     node.add_learner(gone.clone(), group.hosts[&gone].address, CALL_TIMEOUT).await.unwrap();
     let all: Vec<NodeId> = ids(["a", "b", "c", "d"]).into_iter().collect();
-    until_active(&group, "it is a member again", &all.iter().collect::<Vec<_>>()).await;
+    wait_for_active(&group, "it is a member again", &all.iter().collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_are_inactive_without_a_majority() {
-    let mut group = Group::formed(["a", "b", "c"]).await;
-    group.commit(Order::Add(1)).await;
+    let mut group = Group::bootstrapped(["a", "b", "c"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
     group.kill(&others[0]).await;
     group.network.cut(&others[1]);
-    until_active(&group, "a leader without a quorum and a voter without a leader notice", &[]).await;
+    wait_for_active(&group, "a leader without a quorum and a voter without a leader notice", &[]).await;
     group.network.heal(&others[1]);
     let mut back = [&leader, &others[1]];
     back.sort();
-    until_active(&group, "two of three are a majority", &back).await;
+    wait_for_active(&group, "two of three are a majority", &back).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn single_voter_is_active() {
-    let group = Group::formed(["a"]).await;
-    group.commit(Order::Add(1)).await;
+    let group = Group::bootstrapped(["a"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     sleep(group.timers.election_max * 4).await;
-    until_active(&group, "the only voter is active", &[&id("a")]).await;
+    wait_for_active(&group, "the only voter is active", &[&id("a")]).await;
 }

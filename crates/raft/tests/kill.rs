@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::common::{CALL_TIMEOUT, Order, Tally, WAIT_TIMEOUT, id, until};
+use crate::common::{CALL_TIMEOUT, TallyCommand, Tally, WAIT_TIMEOUT, id, wait_for};
 use raft::{Compaction, Node, Options, Role};
 use rand::RngExt as _;
 use tempfile::TempDir;
@@ -25,7 +25,7 @@ async fn open(dir: &Path) -> Node<Tally> {
     if !node.is_initialised().await.unwrap() {
         node.bootstrap(BTreeMap::from([(id("a"), "127.0.0.1:9".parse().unwrap())])).await.unwrap();
     }
-    until(node.status(), "the only node leads", |now| now.role == Role::Leader).await;
+    wait_for(node.status(), "the only node leads", |now| now.role == Role::Leader).await;
     node
 }
 
@@ -36,7 +36,7 @@ async fn child_that_commits() {
     let Some(dir) = env::var_os(DIRECTORY) else { return };
     let node = open(Path::new(&dir)).await;
     loop {
-        let (_, sum) = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap();
+        let (_, sum) = node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap();
         writeln!(std::io::stdout(), "sum {sum}").unwrap();
     }
 }
@@ -79,7 +79,7 @@ async fn no_acknowledged_commit_is_lost_to_sigkill() {
         assert!(node.confirm_leader(CALL_TIMEOUT).await);
         let state = node.state().borrow().clone();
         assert!(state.sum >= acknowledged, "round {round}: {acknowledged} acknowledged, {} found", state.sum);
-        assert_eq!(state.sum, state.orders, "round {round}: a commit was applied twice");
+        assert_eq!(state.sum, state.applied, "round {round}: a commit was applied twice");
         before = state.sum;
         node.shutdown().await;
     }

@@ -2,39 +2,39 @@
 
 use std::time::Duration;
 
-use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, TallyCommand, WAIT_TIMEOUT, id, ids};
 use raft::{ChangeError, Compaction, OpenError, Options, ProposeError, Role, TransferError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_may_exceed_default_message_size() {
     let mut group = Group::new();
     group.compaction = Compaction { every: 20, keep: 5 };
-    group.form(["a"]).await;
+    group.bootstrap(["a"]).await;
     let leader = group.leader().await;
     for _ in 0..6 {
-        group.commit(Order::Note("x".repeat(1 << 20))).await;
+        group.commit(TallyCommand::AddNote("x".repeat(1 << 20))).await;
     }
     for _ in 0..60 {
-        group.commit(Order::Add(1)).await;
+        group.commit(TallyCommand::Add(1)).await;
     }
     let status =
-        group.status(&leader, "has purged its log", |now| now.purged > Some(model::Revision(20))).await;
+        group.wait_for_status(&leader, "has purged its log", |now| now.purged > Some(model::Revision(20))).await;
     assert!(status.snapshot >= status.purged);
 
     group.start("b").await;
     let address = group.host("b").address;
     group.host("a").node.add_learner(id("b"), address, CALL_TIMEOUT).await.unwrap();
-    let revision = group.commit(Order::Add(40)).await;
-    let state = group.agree(revision).await;
+    let revision = group.commit(TallyCommand::Add(40)).await;
+    let state = group.wait_for_convergence(revision).await;
     assert_eq!((state.sum, state.notes.len()), (100, 6));
-    let status = group.status(&id("b"), "is a learner", |now| now.learners.contains_key(&id("b"))).await;
+    let status = group.wait_for_status(&id("b"), "is a learner", |now| now.learners.contains_key(&id("b"))).await;
     assert_eq!(status.role, Role::Learner);
-    assert!(status.purged.is_some(), "it got the log, not a snapshot");
+    assert!(status.purged.is_some(), "learner should receive a snapshot");
 
     group.kill(&id("b")).await;
     group.start("b").await;
-    let revision = group.commit(Order::Add(900)).await;
-    assert_eq!(group.agree(revision).await.sum, 1000);
+    let revision = group.commit(TallyCommand::Add(900)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 1000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,28 +43,28 @@ async fn snapshot_may_exceed_maximum_message_size() {
     group.compaction = Compaction { every: 75, keep: 2 };
     // A debug build parses a snapshot of this size slowly.
     group.timers.snapshot = WAIT_TIMEOUT * 4;
-    group.form(["a"]).await;
+    group.bootstrap(["a"]).await;
     let leader = group.leader().await;
     for _ in 0..66 {
-        group.commit(Order::Note("x".repeat(1 << 20))).await;
+        group.commit(TallyCommand::AddNote("x".repeat(1 << 20))).await;
     }
     for _ in 0..24 {
-        group.commit(Order::Add(1)).await;
+        group.commit(TallyCommand::Add(1)).await;
     }
     let purged = |now: &raft::RaftStatus| now.purged > Some(model::Revision(60));
-    group.status(&leader, "has purged its log", purged).await;
+    group.wait_for_status(&leader, "has purged its log", purged).await;
     group.start("b").await;
     let address = group.host("b").address;
     group.host("a").node.add_learner(id("b"), address, CALL_TIMEOUT).await.unwrap();
-    let revision = group.commit(Order::Add(80)).await;
-    let state = group.agree(revision).await;
+    let revision = group.commit(TallyCommand::Add(80)).await;
+    let state = group.wait_for_convergence(revision).await;
     assert_eq!((state.sum, state.notes.len()), (104, 66));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_keeps_working_after_voter_replacement() {
-    let mut group = Group::formed(["a", "b", "c"]).await;
-    group.commit(Order::Add(1)).await;
+    let mut group = Group::bootstrapped(["a", "b", "c"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let gone = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     let mut voters = ids(["a", "b", "c", "d"]);
@@ -83,24 +83,24 @@ async fn group_keeps_working_after_voter_replacement() {
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
     node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
     let settled = |now: &raft::RaftStatus| !now.changing && now.voters.keys().eq(voters.iter());
-    group.status(&leader, "has the new voters", settled).await;
+    group.wait_for_status(&leader, "has the new voters", settled).await;
 
     group.kill(&gone).await;
-    let revision = group.commit(Order::Add(10)).await;
-    assert_eq!(group.agree(revision).await.sum, 11);
-    let status = group.status(&id("d"), "votes", |now| now.voters.contains_key(&id("d"))).await;
+    let revision = group.commit(TallyCommand::Add(10)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
+    let status = group.wait_for_status(&id("d"), "votes", |now| now.voters.contains_key(&id("d"))).await;
     assert_eq!(status.address(&gone), None);
 
     // Cut off an old voter, so that the quorum depends on the new one.
     let leader = group.leader().await;
     let other = voters.iter().find(|name| **name != leader && **name != id("d")).unwrap();
     group.network.cut(other);
-    group.commit(Order::Add(100)).await;
+    group.commit(TallyCommand::Add(100)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_learner_is_removable_but_not_promoted() {
-    let group = Group::formed(["a"]).await;
+    let group = Group::bootstrapped(["a"]).await;
     let leader = group.leader().await;
     let node = &group.hosts[&leader].node;
     node.add_learner(id("ghost"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await.unwrap();
@@ -109,33 +109,33 @@ async fn lagging_learner_is_removable_but_not_promoted() {
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, lag: 1.., .. } if node == id("ghost")));
     assert_eq!(node.status().borrow().voters.len(), 1);
     node.remove_learner(id("ghost"), CALL_TIMEOUT).await.unwrap();
-    group.status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing).await;
+    group.wait_for_status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_on_request() {
-    let group = Group::formed(["a", "b", "c"]).await;
-    group.commit(Order::Add(1)).await;
+    let group = Group::bootstrapped(["a", "b", "c"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     let old = group.leader().await;
-    let others_answer = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
-    group.status(&old, "hears from the others", others_answer).await;
+    let has_contact = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
+    group.wait_for_status(&old, "has contact with all peers", has_contact).await;
     let new = group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await.unwrap();
     assert_ne!(new, old);
     assert_eq!(group.leader().await, new);
 
-    let refused = group.hosts[&old].node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
+    let refused = group.hosts[&old].node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NotLeader { leader: Some((leader, _)) } if leader == new));
     let refused =
         group.hosts[&old].node.add_learner(id("d"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await;
     assert!(matches!(refused, Err(ChangeError::Propose(ProposeError::NotLeader { .. }))));
     assert_eq!(group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await, Err(TransferError::NotLeader));
-    let revision = group.commit(Order::Add(10)).await;
-    assert_eq!(group.agree(revision).await.sum, 11);
+    let revision = group.commit(TallyCommand::Add(10)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_alone_has_no_successor() {
-    let group = Group::formed(["a"]).await;
+async fn single_node_cannot_transfer_leadership() {
+    let group = Group::bootstrapped(["a"]).await;
     let leader = group.leader().await;
     assert_eq!(
         group.hosts[&leader].node.transfer_leadership(CALL_TIMEOUT).await,
@@ -145,32 +145,32 @@ async fn one_node_alone_has_no_successor() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_transfers_leadership_and_unlocks_file() {
-    let mut group = Group::formed(["a", "b", "c"]).await;
-    let revision = group.commit(Order::Add(1)).await;
-    group.agree(revision).await;
+    let mut group = Group::bootstrapped(["a", "b", "c"]).await;
+    let revision = group.commit(TallyCommand::Add(1)).await;
+    group.wait_for_convergence(revision).await;
     let old = group.leader().await;
-    let others_answer = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
-    group.status(&old, "hears from the others", others_answer).await;
+    let has_contact = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
+    group.wait_for_status(&old, "has contact with all peers", has_contact).await;
 
     let node = group.hosts[&old].node.clone();
     node.shutdown().await;
     let successor = node.status().borrow().leader.clone();
-    assert!(successor.is_some_and(|successor| successor != old), "it stopped while it led");
-    group.status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none()).await;
-    let refused = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
+    assert!(successor.is_some_and(|successor| successor != old), "shutdown should transfer leadership");
+    group.wait_for_status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none()).await;
+    let refused = node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Stopped { .. }));
     node.shutdown().await;
 
     // The file lock is released even though a handle to the stopped node still exists.
     group.kill(&old).await;
     group.start(old.as_str()).await;
-    let revision = group.commit(Order::Add(10)).await;
-    assert_eq!(group.agree(revision).await.sum, 11);
+    let revision = group.commit(TallyCommand::Add(10)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
     drop(node);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_moved_is_found_at_its_new_address() {
+async fn add_learner_updates_existing_member_address() {
     let mut group = Group::new();
     let plain = |group: &Group, name: &str| {
         let options = group.options(name);
@@ -182,7 +182,7 @@ async fn a_member_that_moved_is_found_at_its_new_address() {
     }
     let members = group.hosts.iter().map(|(node, host)| (node.clone(), host.address)).collect();
     group.host("a").node.bootstrap(members).await.unwrap();
-    group.commit(Order::Add(1)).await;
+    group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let moved = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
 
@@ -193,10 +193,10 @@ async fn a_member_that_moved_is_found_at_its_new_address() {
     let after = group.hosts[&moved].address;
     assert_ne!(before, after);
     group.hosts[&leader].node.add_learner(moved.clone(), after, CALL_TIMEOUT).await.unwrap();
-    let revision = group.commit(Order::Add(10)).await;
-    assert_eq!(group.agree(revision).await.sum, 11);
-    let status = group.status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;
-    assert!(status.voters.contains_key(&moved), "it lost its vote on the way");
+    let revision = group.commit(TallyCommand::Add(10)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
+    let status = group.wait_for_status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;
+    assert!(status.voters.contains_key(&moved), "moved node should remain a voter");
 }
 
 #[tokio::test]

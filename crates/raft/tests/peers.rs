@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, TallyCommand, WAIT_TIMEOUT, id, ids};
 use api::v1::{PeerRequest, peer_client::PeerClient};
 use raft::ChangeError;
 use tonic::{Code, Status};
@@ -27,7 +27,7 @@ async fn refusal(group: &Group, request: PeerRequest) -> Status {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn misaddressed_or_invalid_messages_are_rejected() {
-    let group = Group::formed(["a"]).await;
+    let group = Group::bootstrapped(["a"]).await;
     let cases = [
         (
             PeerRequest { cluster: "green".to_owned(), ..request() },
@@ -48,12 +48,12 @@ async fn misaddressed_or_invalid_messages_are_rejected() {
         assert_eq!(status.code(), code, "{status}");
         assert!(status.message().contains(text), "{status}");
     }
-    group.commit(Order::Add(1)).await;
+    group.commit(TallyCommand::Add(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_node_answers_that_it_has_stopped() {
-    let group = Group::formed(["a"]).await;
+async fn stopped_node_returns_unavailable() {
+    let group = Group::bootstrapped(["a"]).await;
     group.leader().await;
     group.host("a").node.shutdown().await;
     let vote = r#"{"vote":{"leader_id":{"term":9,"node_id":"x"},"committed":false},"last_log_id":null}"#;
@@ -62,9 +62,9 @@ async fn a_stopped_node_answers_that_it_has_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_of_another_cluster_does_not_get_the_log() {
-    let mut group = Group::formed(["a"]).await;
-    group.commit(Order::Add(1)).await;
+async fn log_is_not_replicated_to_other_cluster() {
+    let mut group = Group::bootstrapped(["a"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     group.cluster = "green".parse().unwrap();
     group.start("b").await;
     let host = group.host("a");
@@ -73,7 +73,7 @@ async fn a_node_of_another_cluster_does_not_get_the_log() {
     let refused = host.node.set_voters(ids(["a", "b"]), Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, .. } if node == id("b")));
     assert!(!foreign.node.is_initialised().await.unwrap());
-    assert_eq!(foreign.node.state().borrow().orders, 0);
+    assert_eq!(foreign.node.state().borrow().applied, 0);
 }
 
 const NEWER: &str = r#"{"leader_id":{"term":9,"node_id":"x"},"committed":true}"#;
@@ -97,8 +97,8 @@ async fn send_part(group: &Group, part: PeerRequest) -> String {
 async fn snapshot_parts_check_vote_size_and_checksum() {
     let mut group = Group::new();
     group.timers.snapshot = Duration::from_secs(1);
-    group.form(["a"]).await;
-    let revision = group.commit(Order::Add(7)).await;
+    group.bootstrap(["a"]).await;
+    let revision = group.commit(TallyCommand::Add(7)).await;
 
     let deposed = send_part(&group, part(OLDER, 0, b"half")).await;
     assert!(deposed.contains(r#""held_bytes":0"#) && deposed.contains(r#""node_id":"a""#), "{deposed}");
@@ -128,6 +128,6 @@ async fn snapshot_parts_check_vote_size_and_checksum() {
     assert!(status.message().contains("not as it was sent: 8 bytes with checksum"), "{status}");
     let status = refusal(&group, end).await;
     assert!(status.message().contains("are not here"), "{status}");
-    assert_eq!(group.agree(revision).await.sum, 7, "nothing of it was installed");
-    group.commit(Order::Add(1)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 7, "snapshot should not be installed");
+    group.commit(TallyCommand::Add(1)).await;
 }

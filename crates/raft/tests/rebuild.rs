@@ -1,6 +1,6 @@
 //! Rebuilding a group from one surviving node.
 
-use crate::common::{CALL_TIMEOUT, Group, Order, Tally, WAIT_TIMEOUT, id};
+use crate::common::{CALL_TIMEOUT, Group, TallyCommand, Tally, WAIT_TIMEOUT, id};
 use model::{ClusterId, Revision};
 use raft::{Compaction, NodeId, OpenError, Role};
 
@@ -8,12 +8,12 @@ use raft::{Compaction, NodeId, OpenError, Role};
 async fn lost_group(compaction: Compaction) -> (Group, NodeId, Revision) {
     let mut group = Group::new();
     group.compaction = compaction;
-    group.form(["a", "b", "c"]).await;
+    group.bootstrap(["a", "b", "c"]).await;
     let mut revision = Revision(0);
     for amount in 1..=60 {
-        revision = group.commit(Order::Add(amount)).await;
+        revision = group.commit(TallyCommand::Add(amount)).await;
     }
-    group.agree(revision).await;
+    group.wait_for_convergence(revision).await;
     let survivor = group.leader().await;
     let names: Vec<NodeId> = group.hosts.keys().cloned().collect();
     for name in names {
@@ -27,7 +27,7 @@ async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revisio
     let old = group.cluster.clone();
     let dir = group.dir(survivor.as_str());
     let salvaged = raft::salvage::<Tally>(&dir, &survivor, &old).unwrap().unwrap();
-    assert_eq!((salvaged.machine.sum, salvaged.machine.orders), (1830, 60));
+    assert_eq!((salvaged.machine.sum, salvaged.machine.applied), (1830, 60));
     assert!(revision <= salvaged.held.revision, "{:?}", salvaged.held);
 
     group.cluster = "green".parse().unwrap();
@@ -41,10 +41,10 @@ async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revisio
     }
     let options = raft::Options { dir: fresh, ..group.options(survivor.as_str()) };
     group.start_with(options).await;
-    assert_eq!(group.leader().await, survivor, "alone it is a majority");
-    let revision = group.commit(Order::Add(1)).await;
+    assert_eq!(group.leader().await, survivor, "sole voter should be the leader");
+    let revision = group.commit(TallyCommand::Add(1)).await;
     assert!(later < revision, "{revision} is not after what was used before");
-    assert_eq!(group.agree(revision).await.sum, 1831);
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 1831);
     assert_eq!(group.hosts[&survivor].node.held().unwrap().revision, revision);
 
     // A new node joins, and receives the whole state.
@@ -53,8 +53,8 @@ async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revisio
     node.add_learner(survivor.clone(), group.hosts[&survivor].address, CALL_TIMEOUT).await.unwrap();
     node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
     node.set_voters([survivor.clone(), id("d")].into(), CALL_TIMEOUT).await.unwrap();
-    let revision = group.commit(Order::Add(9)).await;
-    assert_eq!(group.agree(revision).await.sum, 1840);
+    let revision = group.commit(TallyCommand::Add(9)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 1840);
 
     // The state survives a crash of all nodes.
     for name in [survivor.clone(), id("d")] {
@@ -63,8 +63,8 @@ async fn rebuild_and_check(mut group: Group, survivor: NodeId, revision: Revisio
     let options = raft::Options { dir: group.dir(&name), ..group.options(survivor.as_str()) };
     group.start_with(options).await;
     group.start("d").await;
-    let revision = group.commit(Order::Add(60)).await;
-    assert_eq!(group.agree(revision).await.sum, 1900);
+    let revision = group.commit(TallyCommand::Add(60)).await;
+    assert_eq!(group.wait_for_convergence(revision).await.sum, 1900);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,8 +81,8 @@ async fn group_is_rebuilt_from_compacted_log() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn salvage_includes_uncommitted_entries() {
-    let mut group = Group::formed(["a", "b", "c"]).await;
-    group.commit(Order::Add(1)).await;
+    let mut group = Group::bootstrapped(["a", "b", "c"]).await;
+    group.commit(TallyCommand::Add(1)).await;
     let leader = group.leader().await;
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
     let low = others[0].clone();
@@ -92,9 +92,9 @@ async fn salvage_includes_uncommitted_entries() {
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
     let before = node.held();
-    let proposal = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
+    let proposal = tokio::spawn(async move { node.propose(TallyCommand::Add(10), WAIT_TIMEOUT).await });
     let node = group.hosts[&leader].node.clone();
-    crate::common::until(node.status(), "the entry is written", |now| {
+    crate::common::wait_for(node.status(), "the entry is written", |now| {
         now.last_log > before.map(|held| held.revision)
     })
     .await;

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_user_or_group_is_named() {
+    fn unknown_user_or_group_is_reported() {
         let error = resolve(Some("no-such-user"), None).unwrap_err().to_string();
         assert!(error.starts_with("there is no user no-such-user on this host"), "{error}");
         let error = resolve(None, Some("no-such-group")).unwrap_err().to_string();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn inaccessible_path_is_named_with_its_mode() {
+    fn inaccessible_path_is_reported_with_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         let program = dir.path().join("serve");

@@ -327,7 +327,7 @@ mod tests {
         let mut renewal = Renewal::default();
         let mut due = |code, secs| renewal.is_due(&refused(code, 403), Duration::from_secs(secs));
         assert!(due("ExpiredToken", 0) && due("ExpiredToken", 0));
-        assert!(due("InvalidClientTokenId", 1), "the first time at once");
+        assert!(due("InvalidClientTokenId", 1), "first renewal should be immediate");
         assert!(!due("InvalidClientTokenId", 60) && !due("AuthFailure", 60));
         assert!(due("ExpiredToken", 60));
         assert!(due("AuthFailure", 61) && !due("InvalidAccessKeyId", 62));

@@ -76,7 +76,7 @@ impl Health<'_> {
 mod tests {
     use super::*;
 
-    fn of(state: &str, reason: &str) -> Result<TargetHealth, UnknownHealth> {
+    fn health_of(state: &str, reason: &str) -> Result<TargetHealth, UnknownHealth> {
         let reason = Some(reason).filter(|reason| !reason.is_empty());
         Health { state, reason, ..Health::default() }.target_health()
     }
@@ -113,29 +113,29 @@ mod tests {
             ("resting", "", Err(UnknownHealth("resting".into()))),
         ];
         for (state, reason, expected) in table {
-            assert_eq!(of(state, reason), expected, "{state} {reason}");
+            assert_eq!(health_of(state, reason), expected, "{state} {reason}");
         }
     }
 
     #[test]
     fn zonal_shift_marks_only_healthy_targets_unused() {
-        let of = |state, administrative_override| {
+        let health_of = |state, administrative_override| {
             Health { state, administrative_override: Some(administrative_override), ..Health::default() }
                 .target_health()
         };
-        assert_eq!(of("healthy", "zonal_shift_active"), unused("healthy: zonal_shift_active"));
+        assert_eq!(health_of("healthy", "zonal_shift_active"), unused("healthy: zonal_shift_active"));
         for other in ["no_override", "zonal_shift_delegated_to_dns", "unknown"] {
-            assert_eq!(of("healthy", other), Ok(TargetHealth::InService), "{other}");
+            assert_eq!(health_of("healthy", other), Ok(TargetHealth::InService), "{other}");
         }
-        assert_eq!(of("unhealthy", "zonal_shift_active"), unhealthy("unhealthy: zonal_shift_active"));
+        assert_eq!(health_of("unhealthy", "zonal_shift_active"), unhealthy("unhealthy: zonal_shift_active"));
     }
 
     #[test]
     fn initial_nlb_target_is_unused() {
-        let of = |state| Health { state, is_network: true, ..Health::default() }.target_health();
-        assert_eq!(of("initial"), unused("initial"));
-        assert_eq!(of("healthy"), Ok(TargetHealth::InService));
-        assert_eq!(of("unhealthy"), unhealthy("unhealthy"));
+        let health_of = |state| Health { state, is_network: true, ..Health::default() }.target_health();
+        assert_eq!(health_of("initial"), unused("initial"));
+        assert_eq!(health_of("healthy"), Ok(TargetHealth::InService));
+        assert_eq!(health_of("unhealthy"), unhealthy("unhealthy"));
     }
 
     #[test]

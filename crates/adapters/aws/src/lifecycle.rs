@@ -45,12 +45,12 @@ mod tests {
             assert_eq!(notice(state, None), None, "{state:?}");
         }
         let spot = r#"{"action": "stop", "time": "2026-09-18T08:22:00Z"}"#;
-        let found = notice(Some("InService"), Some(spot)).expect("a notice");
+        let found = notice(Some("InService"), Some(spot)).expect("missing notice");
         let reason = "EC2 is to stop the instance at 2026-09-18T08:22:00Z";
         assert_eq!((found.taker, found.reason.as_str()), (Initiator::Spot, reason));
-        assert_eq!(notice(None, Some("soon")).expect("a notice").taker, Initiator::Spot);
+        assert_eq!(notice(None, Some("soon")).expect("missing notice").taker, Initiator::Spot);
         for state in ["Terminated", "Warmed:Terminated"] {
-            assert_eq!(notice(Some(state), Some(spot)).expect("a notice").taker, Initiator::Group, "{state}");
+            assert_eq!(notice(Some(state), Some(spot)).expect("missing notice").taker, Initiator::Group, "{state}");
         }
     }
 

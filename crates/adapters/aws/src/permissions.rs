@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guide_has_this_policy() {
+    fn guide_contains_current_policy() {
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs/guide/aws.md");
         let page = std::fs::read_to_string(&file).expect("read the guide");
         let begin =
@@ -222,7 +222,7 @@ mod tests {
         let to = at + page[at..].find(end).expect("end marker");
         if std::env::var_os("UPDATE_DOCS").is_some() {
             let written = format!("{}{}{}", &page[..at], policy(), &page[to..]);
-            std::fs::write(&file, written).expect("docs/guide/aws.md is written");
+            std::fs::write(&file, written).expect("write docs/guide/aws.md");
             return;
         }
         assert!(

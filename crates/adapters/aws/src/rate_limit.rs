@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(bucket.take(ms(0)), Some(ms(1000)));
         assert_eq!(bucket.take(ms(0)), Some(ms(2000)));
         assert_eq!(bucket.take(ms(0)), Some(ms(3000)));
-        assert_eq!(bucket.take(ms(0)), None, "it would be the fifth second");
+        assert_eq!(bucket.take(ms(0)), None, "wait should exceed the limit");
         assert_eq!(bucket.take(ms(2000)), Some(ms(2000)), "a rejection uses no token");
     }
 

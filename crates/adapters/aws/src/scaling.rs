@@ -112,7 +112,7 @@ mod tests {
         );
         for hooks in [vec![], vec![launch], vec![hook("logs")]] {
             assert_eq!(agent_hook(&hooks), None, "{hooks:?}");
-            let warning = hook_warning("web", &hooks).expect("a warning");
+            let warning = hook_warning("web", &hooks).expect("missing warning");
             assert!(warning.contains("--lifecycle-hook-name deployinator"), "{warning}");
         }
     }

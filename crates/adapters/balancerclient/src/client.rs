@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_become_kinds_of_fault() {
+    fn http_statuses_map_to_fault_kinds() {
         let table = [
             (StatusCode::TOO_MANY_REQUESTS, FaultKind::Throttled),
             (StatusCode::FORBIDDEN, FaultKind::Permanent),

@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_may_take_many_seconds_to_answer() {
+    async fn poll_waits_for_slow_server() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let channel =
             Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_connection_is_transient_and_shows_no_token() {
+    async fn connection_error_is_transient_and_redacts_token() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         drop(listener);

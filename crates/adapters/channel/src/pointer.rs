@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn fuzzed_pointers_are_refused_or_are_one_bounded_line() {
+    fn fuzzed_pointers_are_rejected_or_within_limits() {
         let json = r#"{"path": "/nix/store/a-b", "git_rev": "ü\u001b", "run": [7], "author": null}"#;
         let utf16: Vec<u8> = "\u{feff}/srv/1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         let seeds = [

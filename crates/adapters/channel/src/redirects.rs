@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn plaintext_outside_loopback_must_be_allowed() {
+    fn remote_plaintext_redirect_requires_opt_in() {
         for target in ["https://files.test/", "http://127.0.0.2/", "http://[::1]/", "http://LOCALHOST/"] {
             assert_eq!(Redirects::default().check(&url(target)), Ok(()), "{target}");
         }
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_and_headers_apply_below_their_urls() {
+    fn sources_and_headers_match_by_url_prefix() {
         let prefix = "https://Files.test:443/web/".to_owned();
         let sources = vec![("web".parse().unwrap(), vec!["/srv".into(), prefix.clone()])];
         let redirects = Redirects { allows_plaintext: true, sources, headers_url: Some(prefix) };

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_has_an_executable_bin_serve() {
+    fn release_requires_executable_bin_serve() {
         for (entries, problem) in [
             (vec![], "has no bin/serve"),
             (vec![file("etc/passwd", false)], "looks like a root file system"),

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_is_not_touched() {
+    fn free_space_check_includes_reserve() {
         assert_eq!(SMALL.shortage(1, 100, 4096 + 100 + 1024), None);
         let short = SMALL.shortage(1, 100, 4096 + 100 + 1023).unwrap();
         assert_eq!(short, "needs 5.1 KiB of free space, 5.1 KiB is left");

@@ -89,7 +89,7 @@ fn escapes_release(path: &Path, target: &Path) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    fn of(path: &str, target: &Path) -> Entry {
+    fn link_entry(path: &str, target: &Path) -> Entry {
         Entry { path: path.into(), kind: Kind::Link { target: target.into() }, others: 5 }
     }
 
@@ -99,7 +99,7 @@ mod tests {
         for (path, target) in
             [("a", "b"), ("a", "./b"), ("x/a", "../b"), ("x/y/a", "../../b/c"), ("x/a", "..")]
         {
-            assert_eq!(check(root, &[of(path, Path::new(target))]), Ok(()), "{path} to {target}");
+            assert_eq!(check(root, &[link_entry(path, Path::new(target))]), Ok(()), "{path} to {target}");
         }
         for (path, target, why) in [
             ("a", "..", "points outside"),
@@ -109,7 +109,7 @@ mod tests {
             ("a", "b/..", "`..` after a name"),
             ("a", "b/../../c", "`..` after a name"),
         ] {
-            let problem = check(root, &[of(path, Path::new(target))]).expect_err(target);
+            let problem = check(root, &[link_entry(path, Path::new(target))]).expect_err(target);
             assert!(problem.contains(why), "{path} to {target}: {problem}");
             assert!(problem.starts_with(&format!("{path} is a link to {target}")), "{problem}");
         }
@@ -121,16 +121,16 @@ mod tests {
         let root = folder.path().join("r1");
         fs::create_dir_all(root.join("lib")).unwrap();
         std::os::unix::fs::symlink(&root, folder.path().join("current")).unwrap();
-        assert_eq!(check(&root, &[of("uploads", folder.path())]), Ok(()));
-        assert_eq!(check_for_upload(&root, &[of("uploads", &folder.path().join("gone"))]), Ok(()));
-        assert!(check_for_upload(&root, &[of("a", &root.join("lib"))]).is_err());
+        assert_eq!(check(&root, &[link_entry("uploads", folder.path())]), Ok(()));
+        assert_eq!(check_for_upload(&root, &[link_entry("uploads", &folder.path().join("gone"))]), Ok(()));
+        assert!(check_for_upload(&root, &[link_entry("a", &root.join("lib"))]).is_err());
         for (target, why) in [
             (folder.path().join("gone"), "is not on this host"),
             (root.join("lib"), "make the link relative"),
             (root.join("not-there-yet"), "make the link relative"),
             (folder.path().join("current/lib"), "make the link relative"),
         ] {
-            let problem = check(&root, &[of("a", &target)]).expect_err(why);
+            let problem = check(&root, &[link_entry("a", &target)]).expect_err(why);
             assert!(problem.contains(why), "{}: {problem}", target.display());
         }
     }

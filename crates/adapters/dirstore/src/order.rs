@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     fn ids(names: &str) -> Vec<ReleaseId> {
-        names.split_whitespace().map(|name| name.parse().expect("a valid name")).collect()
+        names.split_whitespace().map(|name| name.parse().expect("name should be valid")).collect()
     }
 
     #[test]
-    fn the_least_recently_staged_go_first() {
+    fn least_recently_staged_releases_are_evicted_first() {
         for (order, staged, keep, limit, expected) in [
             ("a b c", "a b c", "", 2, "a"),
             ("c b a", "a b c", "", 2, "c"),

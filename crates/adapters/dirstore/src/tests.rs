@@ -37,7 +37,7 @@ impl TestStore {
     }
 
     async fn with_limits(limits: Limits) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
         Self { store: store.expect("open the store"), folder, next_number: AtomicUsize::new(0) }
     }
@@ -57,7 +57,7 @@ impl TestStore {
 
     /// The names in the store's directory, except `.originals`.
     fn names(&self) -> BTreeSet<String> {
-        let entries = fs::read_dir(self.releases()).expect("the store's folder is listed");
+        let entries = fs::read_dir(self.releases()).expect("list the store");
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name != ".originals").collect()
     }
@@ -72,15 +72,15 @@ impl TestStore {
     /// Verifies and prepares the release, as before a service start. Returns its root.
     async fn begin(&self, release: &Release) -> PathBuf {
         let root = self.store.verify(&release.id).await.expect("verify");
-        let service = "web".parse().expect("a valid name");
+        let service = "web".parse().expect("name should be valid");
         self.store.begin(&release.id, &service, None).await.expect("prepare the release");
         root
     }
 
     /// Stages the release in `root`, then deletes the source.
-    async fn staged(&self, root: &Path) -> (Release, PathBuf) {
+    async fn stage_and_remove_source(&self, root: &Path) -> (Release, PathBuf) {
         let release = self.resolve(root).await;
-        self.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        self.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
         fs::remove_dir_all(root).expect("remove the source");
         let copy = self.store.verify(&release.id).await.expect("verify");
         (release, copy)
@@ -91,7 +91,7 @@ impl TestStore {
     }
 
     /// The error message with which `root` is rejected.
-    async fn refusal(&self, root: &Path) -> String {
+    async fn resolve_error(&self, root: &Path) -> String {
         match self.store.resolve(text(root)).await {
             Err(NotARelease::Invalid { source_name, problem, .. }) => {
                 assert_eq!(source_name, text(root));
@@ -102,7 +102,7 @@ impl TestStore {
     }
 
     async fn stage_fault(&self, release: &Release) -> (FaultKind, String) {
-        let fault = self.store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
+        let fault = self.store.stage(release, &Progress::ignored()).await.expect_err("staging should fail");
         assert_eq!(fault.attempted, format!("stage {} from {}", release.id, release.source));
         assert!(!self.names().contains(release.id.as_str()), "a failed attempt left a release");
         assert!(
@@ -114,7 +114,7 @@ impl TestStore {
 }
 
 fn text(path: &Path) -> &str {
-    path.to_str().expect("a UTF-8 path")
+    path.to_str().expect("path should be UTF-8")
 }
 
 fn write(root: &Path, path: &str, text: &str, mode: u32) {
@@ -151,8 +151,8 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release is staged");
-        fs::write(&serve, "something else").expect("release is staged");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release should be staged");
+        fs::write(&serve, "something else").expect("release should be staged");
         self.delete_copies();
     }
 }
@@ -200,24 +200,24 @@ async fn id_depends_only_on_content() {
 #[tokio::test]
 async fn invalid_release_errors_name_the_cause() {
     let fixture = TestStore::new().await;
-    let refused = fixture.refusal(Path::new("relative/path")).await;
+    let refused = fixture.resolve_error(Path::new("relative/path")).await;
     assert_eq!(refused, "must be the absolute path of a directory");
 
     let root = fixture.release();
-    let refused = fixture.refusal(&root.join("gone")).await;
+    let refused = fixture.resolve_error(&root.join("gone")).await;
     assert_eq!(refused, format!("there is no directory {}/gone on this host", root.display()));
-    let refused = fixture.refusal(&root.join("bin/serve/below")).await;
+    let refused = fixture.resolve_error(&root.join("bin/serve/below")).await;
     assert!(refused.starts_with("there is no directory"), "{refused}");
-    let refused = fixture.refusal(&root.join("bin/serve")).await;
+    let refused = fixture.resolve_error(&root.join("bin/serve")).await;
     assert_eq!(refused, format!("{}/bin/serve is not a directory", root.display()));
 
     write(&root, "bin/migrate", "", 0o644);
-    assert_eq!(fixture.refusal(&root).await, "bin/migrate is not executable; chmod +x it");
+    assert_eq!(fixture.resolve_error(&root).await, "bin/migrate is not executable; chmod +x it");
     fs::remove_file(root.join("bin/migrate")).unwrap();
     write(&root, "bin/serve", "", 0o644);
-    assert_eq!(fixture.refusal(&root).await, "bin/serve is not executable; chmod +x it");
+    assert_eq!(fixture.resolve_error(&root).await, "bin/serve is not executable; chmod +x it");
     fs::remove_file(root.join("bin/serve")).unwrap();
-    assert!(fixture.refusal(&root).await.starts_with("has no bin/serve"));
+    assert!(fixture.resolve_error(&root).await.starts_with("has no bin/serve"));
 }
 
 #[tokio::test]
@@ -225,7 +225,7 @@ async fn escaping_links_and_special_files_are_rejected() {
     let fixture = TestStore::new().await;
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
-    let refused = fixture.refusal(&root).await;
+    let refused = fixture.resolve_error(&root).await;
     assert!(
         refused.starts_with("bin/other is a link to ../../other, which points outside the release"),
         "{refused}"
@@ -233,14 +233,14 @@ async fn escaping_links_and_special_files_are_rejected() {
     fs::remove_file(root.join("bin/other")).unwrap();
 
     let socket = UnixListener::bind(root.join("socket")).unwrap();
-    let refused = fixture.refusal(&root).await;
+    let refused = fixture.resolve_error(&root).await;
     assert_eq!(refused, "socket is a socket; only files, directories and links are allowed");
     drop(socket);
     fs::remove_file(root.join("socket")).unwrap();
 
     let fifo = rustix::fs::FileType::Fifo;
     rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0).unwrap();
-    let refused = fixture.refusal(&root).await;
+    let refused = fixture.resolve_error(&root).await;
     assert_eq!(refused, "pipe is a pipe; only files, directories and links are allowed");
 }
 
@@ -248,22 +248,22 @@ async fn escaping_links_and_special_files_are_rejected() {
 async fn devices_are_refused() {
     let fixture = TestStore::new().await;
     // Creating a device needs privileges, so use the existing ones.
-    let refused = fixture.refusal(Path::new("/dev")).await;
+    let refused = fixture.resolve_error(Path::new("/dev")).await;
     assert!(refused.contains("only files, directories and links are allowed"), "{refused}");
 }
 
 #[tokio::test]
-async fn a_release_has_limits() {
+async fn release_exceeding_limits_is_rejected() {
     let small = Limits { entries: 3, bytes: 100, reserve_bytes: 0, copies_leave_percent: 0 };
     let fixture = TestStore::with_limits(small).await;
     let root = fixture.release();
     write(&root, "third", "", 0o644);
     fixture.resolve(&root).await;
     write(&root, "fourth", "", 0o644);
-    assert_eq!(fixture.refusal(&root).await, "contains more than 3 files and directories");
+    assert_eq!(fixture.resolve_error(&root).await, "contains more than 3 files and directories");
     fs::remove_file(root.join("fourth")).unwrap();
     write(&root, "third", &"x".repeat(100), 0o644);
-    assert_eq!(fixture.refusal(&root).await, "contains more than 100 bytes");
+    assert_eq!(fixture.resolve_error(&root).await, "contains more than 100 bytes");
 }
 
 #[tokio::test]
@@ -306,7 +306,7 @@ async fn staged_copy_is_complete_and_read_only() {
     write(&root, "share/deep/data", &"0123456789".repeat(50_000), 0o666);
     symlink("../share/deep/data", root.join("bin/data")).unwrap();
     let release = fixture.resolve(&root).await;
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     let copy = fixture.store.verify(&release.id).await.expect("verify");
     assert_eq!(copy, fixture.releases().join(release.id.as_str()));
     for (path, expected) in [
@@ -328,15 +328,15 @@ async fn staged_copy_is_complete_and_read_only() {
 async fn open_removes_leftover_temporary_files() {
     let fixture = TestStore::new().await;
     let release = fixture.resolve(&fixture.release()).await;
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     let left = fixture.releases().join(".tmp-dir-0123/deep");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join("file"), "half").unwrap();
     fs::write(fixture.releases().join(".tmp-order"), "half").unwrap();
     fs::set_permissions(&left, Permissions::from_mode(0o555)).unwrap();
-    let store = Store::open(fixture.releases(), KEEP).expect("it is opened again");
+    let store = Store::open(fixture.releases(), KEEP).expect("reopen the store");
     assert_eq!(fixture.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
-    store.verify(&release.id).await.expect("what was staged is still there");
+    store.verify(&release.id).await.expect("release should be intact");
 }
 
 #[tokio::test]
@@ -345,11 +345,11 @@ async fn staging_order_survives_restart() {
     let mut releases = Vec::new();
     for _ in 0..KEEP {
         let release = fixture.resolve(&fixture.release()).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
         releases.push(release);
     }
-    fixture.store.stage(&releases[0], &Progress::ignored()).await.expect("it is staged again");
-    let store = Store::open(fixture.releases(), 2).expect("it is opened");
+    fixture.store.stage(&releases[0], &Progress::ignored()).await.expect("restaging should succeed");
+    let store = Store::open(fixture.releases(), 2).expect("reopen the store");
     let removed = store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(removed, [releases[1].id.clone()]);
     assert_eq!(fixture.names().len(), KEEP, "two releases and the order");
@@ -377,7 +377,7 @@ async fn concurrent_staging_succeeds() {
         store.stage(&one, &no_progress)
     );
     for result in [staged.0, staged.1, staged.2, staged.3] {
-        result.expect("release is staged");
+        result.expect("release should be staged");
     }
     assert_eq!(store.staged().await.unwrap(), BTreeSet::from([one.id, two.id]));
 }

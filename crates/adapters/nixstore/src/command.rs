@@ -325,16 +325,16 @@ mod tests {
 
     #[test]
     fn failure_shows_last_relevant_error() {
-        let ended = |stderr: &[&str]| CommandError::Exited {
+        let exited = |stderr: &[&str]| CommandError::Exited {
             status: "exit status: 1".into(),
             stderr: stderr.iter().map(|line| (*line).to_owned()).collect(),
         };
-        assert_eq!(ended(&[]).to_string(), "exit status: 1");
-        assert_eq!(ended(&["error: why", "error: build of 'x' failed"]).to_string(), "why");
-        assert_eq!(ended(&["error: build of 'x' failed"]).to_string(), "build of 'x' failed");
-        assert_eq!(ended(&["warning: x", "error: one", "error: two", "       more"]).to_string(), "two");
+        assert_eq!(exited(&[]).to_string(), "exit status: 1");
+        assert_eq!(exited(&["error: why", "error: build of 'x' failed"]).to_string(), "why");
+        assert_eq!(exited(&["error: build of 'x' failed"]).to_string(), "build of 'x' failed");
+        assert_eq!(exited(&["warning: x", "error: one", "error: two", "       more"]).to_string(), "two");
         assert_eq!(
-            ended(&["don't know how to build these paths:", "  /nix/store/x"]).to_string(),
+            exited(&["don't know how to build these paths:", "  /nix/store/x"]).to_string(),
             "  /nix/store/x"
         );
     }

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn id(name: &str) -> ReleaseId {
-        name.parse().expect("a valid name")
+        name.parse().expect("name should be valid")
     }
 
     #[test]
@@ -140,6 +140,6 @@ mod tests {
         roots.remove(&id("a")).unwrap();
         assert_eq!(roots.staged().unwrap(), [id("b")]);
         let again = Roots::open(folder.path().join("roots")).unwrap();
-        assert_eq!(again.order().unwrap(), [id("c"), id("b")], "it is remembered");
+        assert_eq!(again.order().unwrap(), [id("c"), id("b")], "order should survive reopening");
     }
 }

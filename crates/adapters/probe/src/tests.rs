@@ -34,14 +34,14 @@ impl Service {
     /// Waits for the next received request.
     async fn request(&mut self) -> String {
         let request = time::timeout(TEST_TIMEOUT, self.requests.recv()).await;
-        request.expect("a request arrives in time").expect("the service runs")
+        request.expect("timed out waiting for a request").expect("server should keep running")
     }
 }
 
 /// With `None`, the server keeps the connection open and never responds.
 async fn service(response: Option<&'static str>) -> Service {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     let (sender, requests) = mpsc::unbounded_channel();
     let task = tokio::spawn(async move {
         let mut silent = Vec::new();
@@ -67,7 +67,7 @@ async fn read_request(stream: &mut TcpStream) -> String {
             Err(_) => break,
         }
     }
-    String::from_utf8(bytes).expect("a probe sends ASCII")
+    String::from_utf8(bytes).expect("text should be UTF-8")
 }
 
 fn http(path: &str, timeout: Duration) -> ProbeSpec {
@@ -75,18 +75,18 @@ fn http(path: &str, timeout: Duration) -> ProbeSpec {
 }
 
 /// A prober with an empty command context, for network probes.
-fn bare() -> ServiceProber {
+fn default_prober() -> ServiceProber {
     ServiceProber::new(|| Ok(CommandContext::default()))
 }
 
 async fn probe(spec: &ProbeSpec, address: SocketAddr) -> Result<(), String> {
-    let probed = time::timeout(TEST_TIMEOUT, bare().probe(spec, address)).await;
-    probed.expect("a probe ends within its own time-out").map_err(|failure| failure.to_string())
+    let probed = time::timeout(TEST_TIMEOUT, default_prober().probe(spec, address)).await;
+    probed.expect("probe should finish within its timeout").map_err(|failure| failure.to_string())
 }
 
 /// An address with no listener. The kernel is unlikely to reuse the freed port immediately.
 async fn unused_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.and_then(|listener| listener.local_addr()).expect("a free port")
+    TcpListener::bind("127.0.0.1:0").await.and_then(|listener| listener.local_addr()).expect("bind a loopback port")
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn http_probe_uses_configured_request_and_status() {
 }
 
 #[tokio::test]
-async fn without_a_host_header_the_address_is_sent() {
+async fn host_header_defaults_to_address() {
     let mut service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
     assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
     let request = service.request().await.to_lowercase();
@@ -163,10 +163,10 @@ async fn unresponsive_service_times_out() {
 
 #[tokio::test]
 async fn trickling_headers_time_out() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     let dripping = tokio::spawn(async move {
-        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let (mut stream, _) = listener.accept().await.expect("accept a connection");
         let head = std::iter::once(&b"HTTP/1.1 200 OK\r\nx: "[..]).chain(std::iter::repeat(&b"x"[..]));
         let mut pace = time::interval(Duration::from_millis(5));
         // Keep sending bytes without ever completing the headers.
@@ -184,8 +184,8 @@ async fn trickling_headers_time_out() {
 
 #[tokio::test]
 async fn tcp_probe_passes_on_connect() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, Ok(()));
 }
 
@@ -200,10 +200,10 @@ async fn closed_port_reports_connection_refused() {
 #[tokio::test]
 async fn hanging_connect_times_out() {
     // Nothing accepts from this backlog of one, so further connections hang.
-    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
-    socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
-    let listener = socket.listen(1).expect("it listens");
-    let address = listener.local_addr().expect("a bound address");
+    let socket = tokio::net::TcpSocket::new_v4().expect("create a socket");
+    socket.bind("127.0.0.1:0".parse().expect("address should be valid")).expect("bind a loopback port");
+    let listener = socket.listen(1).expect("listen on the socket");
+    let address = listener.local_addr().expect("get the local address");
     let timeout = Duration::from_millis(100);
     let mut queued = Vec::new();
     while let Ok(Ok(stream)) = time::timeout(timeout, TcpStream::connect(address)).await {
@@ -219,11 +219,11 @@ async fn hanging_connect_times_out() {
 async fn invalid_request_fails_without_panic() {
     let address = unused_address().await;
     for path in ["no slash", "noslash", "", "/a b"] {
-        let failure = probe(&http(path, TEST_TIMEOUT), address).await.expect_err("it was sent");
+        let failure = probe(&http(path, TEST_TIMEOUT), address).await.expect_err("request should be invalid");
         assert!(failure.starts_with(&format!("GET {path}: ")), "{failure}");
     }
     let headers = BTreeMap::from([("bad name".to_owned(), "x".to_owned())]);
     let spec = ProbeSpec::Http { path: "/".into(), status: 200, headers, timeout: TEST_TIMEOUT };
-    let failure = probe(&spec, address).await.expect_err("it was sent");
+    let failure = probe(&spec, address).await.expect_err("request should be invalid");
     assert!(failure.starts_with("GET /: "), "{failure}");
 }

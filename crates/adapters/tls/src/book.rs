@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ban_outlasts_a_restart_and_an_older_excerpt() {
+    fn ban_survives_restart_and_stale_excerpt() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("keys.json");
         let ban = Ban::Key(ONE);

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_not_a_key() {
+    fn invalid_public_keys_are_rejected() {
         for text in ["", "ssh-ed25519 AAAA", &"04".repeat(64), &"05".repeat(65), &"é".repeat(65)] {
             assert!(text.parse::<PublicKey>().is_err(), "{text}");
         }

@@ -160,7 +160,7 @@ fn certificate_errors_name_the_cause() {
         (TrustStore { anchors: Vec::new(), ..trust.clone() }.verify_client(&h1, now), "not signed by the CA"),
     ] {
         let message = result.unwrap_err().to_string();
-        assert!(message.contains(expected), "{message:?} does not say {expected:?}");
+        assert!(message.contains(expected), "{message:?} does not contain {expected:?}");
     }
     assert!(anchors(&h1, now).unwrap_err().contains("not a CA"), "a host's key cannot issue certificates");
 }
@@ -192,7 +192,7 @@ fn refresh_reloads_only_valid_files() {
 }
 
 #[test]
-fn a_ca_is_kept_and_never_overwritten() {
+fn ca_is_persisted_and_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     let folder = dir.path().join("ca");
     Authority::new(&host("prod")).unwrap().write(&folder).unwrap();

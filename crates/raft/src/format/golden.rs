@@ -9,7 +9,7 @@ use openraft::{EntryPayload, Membership};
 
 use crate::{
     NodeId,
-    testing::{Order, Tally},
+    testing::{TallyCommand, Tally},
     types::{Entry, LogId, NodeInfo, Proposal, SnapshotMeta, StoredMembership, Vote},
 };
 
@@ -66,7 +66,7 @@ fn joint_membership() -> Membership<NodeId, NodeInfo> {
 pub(crate) fn entries() -> [Entry<Tally>; 3] {
     [
         (7, EntryPayload::Blank),
-        (8, EntryPayload::Normal(Proposal(Order::Add(5)))),
+        (8, EntryPayload::Normal(Proposal(TallyCommand::Add(5)))),
         (9, EntryPayload::Membership(joint_membership())),
     ]
     .map(|(index, payload)| Entry::<Tally> { log_id: log_id(index), payload })

@@ -13,32 +13,32 @@ use crate::ProposeError;
 pub(super) async fn client(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.rng.millis(5..=150)).await;
-        let Some(up) = (if world.rng.percent(80) { world.some_leader() } else { random_node(&world) }) else {
+        let Some(running) = (if world.rng.percent(80) { world.pick_leader() } else { random_node(&world) }) else {
             continue;
         };
         if world.rng.percent(60) {
-            append(&world, &up).await;
+            append(&world, &running).await;
         } else {
-            read(&world, &up).await;
+            read(&world, &running).await;
         }
     }
 }
 
 fn random_node(world: &World) -> Option<RunningNode> {
-    let up = world.up();
-    (!up.is_empty()).then(|| world.rng.pick(&up))
+    let running = world.running_nodes();
+    (!running.is_empty()).then(|| world.rng.pick(&running))
 }
 
 /// Appends a unique number. Never retries, because the state machine does not deduplicate.
-pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
+pub(super) async fn append(world: &World, running: &RunningNode) -> bool {
     let started = world.step();
     let within = world.rng.millis(100..=3000);
     let number = started;
-    let seen = match up.unless_crashed(up.node.propose(Append(number), within)).await {
+    let outcome = match running.unless_crashed(running.node.propose(Append(number), within)).await {
         Some(Ok((revision, place))) => {
-            let state = up.node.state().borrow().clone();
+            let state = running.node.state().borrow().clone();
             if state.newest < revision || state.entries.get(place - 1) != Some(&number) {
-                record_violation(format!("{} acknowledged {number} but has not applied it", up.name));
+                record_violation(format!("{} acknowledged {number} but has not applied it", running.name));
             }
             world.count_event("appended");
             Outcome::Appended { number, place }
@@ -49,7 +49,7 @@ pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
             Outcome::Unknown { number }
         }
         Some(Err(ProposeError::Stopped { .. })) => {
-            world.check_running(up);
+            world.check_running(running);
             Outcome::Refused { number }
         }
         Some(Err(_)) => {
@@ -57,19 +57,19 @@ pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
             Outcome::Refused { number }
         }
     };
-    let acknowledged = matches!(seen, Outcome::Appended { .. });
-    world.record_call(Call { started, returned: world.step(), seen });
+    let acknowledged = matches!(outcome, Outcome::Appended { .. });
+    world.record_call(Call { started, returned: world.step(), outcome });
     acknowledged
 }
 
 /// Performs a linearizable read: confirms leadership, then reads the list.
-async fn read(world: &World, up: &RunningNode) {
+async fn read(world: &World, running: &RunningNode) {
     let started = world.step();
     let within = world.rng.millis(100..=2000);
-    if up.unless_crashed(up.node.confirm_leader(within)).await == Some(true) {
-        let state = up.node.state().borrow().clone();
-        let seen = Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };
-        world.record_call(Call { started, returned: world.step(), seen });
+    if running.unless_crashed(running.node.confirm_leader(within)).await == Some(true) {
+        let state = running.node.state().borrow().clone();
+        let outcome = Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };
+        world.record_call(Call { started, returned: world.step(), outcome });
         world.count_event("read");
     }
 }

@@ -19,8 +19,8 @@ pub(super) async fn inject(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.rng.millis(50..=1200)).await;
         match world.rng.number(0..=99) {
-            0..14 => split(&world),
-            14..22 => one_way(&world),
+            0..14 => partition(&world),
+            14..22 => partition_one_way(&world),
             22..38 => {
                 world.log("network restored");
                 world.net.heal();
@@ -41,17 +41,17 @@ pub(super) async fn inject(world: World, until: Instant) {
 }
 
 /// Partitions the hosts into two groups.
-fn split(world: &World) {
+fn partition(world: &World) {
     let all = names();
-    let here: BTreeSet<NodeId> = world.rng.sample(&all, world.rng.pick(&[1, 2, 2])).into_iter().collect();
-    world.log(format!("cut off: {here:?}"));
+    let isolated: BTreeSet<NodeId> = world.rng.sample(&all, world.rng.pick(&[1, 2, 2])).into_iter().collect();
+    world.log(format!("cut off: {isolated:?}"));
     world.count_event("partitions");
     let links = all.iter().flat_map(|one| all.iter().map(move |other| (one.clone(), other.clone())));
-    world.net.cut(links.filter(|(one, other)| here.contains(one) != here.contains(other)));
+    world.net.cut(links.filter(|(one, other)| isolated.contains(one) != isolated.contains(other)));
 }
 
 /// Cuts either all inbound or all outbound links of one host.
-fn one_way(world: &World) {
+fn partition_one_way(world: &World) {
     let all = names();
     let inbound = world.rng.percent(50);
     let one = pick_target(world);
@@ -62,7 +62,7 @@ fn one_way(world: &World) {
 
 /// Picks a random node, with a bias towards the leader.
 fn pick_target(world: &World) -> NodeId {
-    let leader = world.some_leader().filter(|_| world.rng.percent(60)).map(|up| up.name);
+    let leader = world.pick_leader().filter(|_| world.rng.percent(60)).map(|running| running.name);
     leader.unwrap_or_else(|| world.rng.pick(&names()))
 }
 
@@ -86,18 +86,18 @@ fn crash_one(world: &World, name: &NodeId, loses_power: bool) {
 fn slow_disk(world: &World) {
     let name = pick_target(world);
     let world = world.clone();
-    let lasts = world.rng.millis(300..=4000);
+    let duration = world.rng.millis(300..=4000);
     world.log(format!("the disk of {name} is slow"));
     world.set_flush_latency(&name, SLOW_FLUSH_MS);
     drop(Runtime::spawn(async move {
-        sleep(lasts).await;
+        sleep(duration).await;
         world.set_flush_latency(&name, FAST_FLUSH_MS);
     }));
 }
 
 /// Cuts the leader's power during a slow flush, so that it loses entries that it may have replicated.
 fn crash_leader_during_flush(world: &World) {
-    let Some(leader) = world.some_leader() else { return };
+    let Some(leader) = world.pick_leader() else { return };
     let name = leader.name;
     let world = world.clone();
     let after = world.rng.millis(50..=600);
@@ -112,7 +112,7 @@ fn crash_leader_during_flush(world: &World) {
 
 /// Switches to a random set of three to five voters.
 fn change_voters(world: &World) {
-    let Some(leader) = world.some_leader() else { return };
+    let Some(leader) = world.pick_leader() else { return };
     let voters = world.rng.sample(&names(), world.rng.pick(&[3, 3, 4, 5]));
     let world = world.clone();
     let remove = world.rng.percent(30);
@@ -156,12 +156,12 @@ pub(super) async fn set_voters(leader: &RunningNode, voters: &[NodeId], remove: 
 }
 
 fn transfer_leadership(world: &World) {
-    let Some(leader) = world.some_leader() else { return };
+    let Some(leader) = world.pick_leader() else { return };
     let world = world.clone();
     drop(Runtime::spawn(async move {
         world.log(format!("{} transfers leadership", leader.name));
-        let handed = leader.unless_crashed(leader.node.transfer_leadership(Duration::from_secs(2))).await;
-        if handed.is_some_and(|handed| handed.is_ok()) {
+        let transferred = leader.unless_crashed(leader.node.transfer_leadership(Duration::from_secs(2))).await;
+        if transferred.is_some_and(|transferred| transferred.is_ok()) {
             world.count_event("handed over");
         }
     }));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) struct Call {
     pub(super) started: u64,
     pub(super) returned: u64,
-    pub(super) seen: Outcome,
+    pub(super) outcome: Outcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
 
 /// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
 fn rank(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
-    match call.seen {
+    match call.outcome {
         Outcome::Appended { number, place } => match places.get(&number) {
             Some(found) if *found == place => Ok(Some(2 * place)),
             Some(found) => Err(format!("{call:?} ended up at place {found}")),
@@ -71,7 +71,7 @@ fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
     started.sort_by_key(|(call, _)| call.started);
     // Calls with an unknown outcome do not constrain later calls.
     let mut returned: Vec<_> =
-        ordered.iter().filter(|(call, _)| !matches!(call.seen, Outcome::Unknown { .. })).collect();
+        ordered.iter().filter(|(call, _)| !matches!(call.outcome, Outcome::Unknown { .. })).collect();
     returned.sort_by_key(|(call, _)| call.returned);
     let mut ended = returned.into_iter().peekable();
     let mut furthest = None;
@@ -92,8 +92,8 @@ fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn call(started: u64, returned: u64, seen: Outcome) -> Call {
-        Call { started, returned, seen }
+    fn call(started: u64, returned: u64, outcome: Outcome) -> Call {
+        Call { started, returned, outcome }
     }
 
     fn appended(number: u64, place: usize) -> Outcome {

@@ -77,7 +77,7 @@ async fn run(world: &World) -> Result<(), String> {
         world.start(&name).await;
     }
     let first = names().into_iter().take(3).map(|name| (name.clone(), address(&name))).collect();
-    world.up()[0].node.bootstrap(first).await.map_err(|error| error.to_string())?;
+    world.running_nodes()[0].node.bootstrap(first).await.map_err(|error| error.to_string())?;
     let until = Instant::now() + FAULT_DURATION;
     let mut tasks: Vec<_> =
         (0..CLIENTS).map(|_| Runtime::spawn(clients::client(world.clone(), until))).collect();
@@ -107,15 +107,15 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
         if let Some(violation) = journal::violation() {
             return Err(violation);
         }
-        if deadline < Instant::now() {
+        if Instant::now() > deadline {
             return Err(format!(
                 "no leader {RECOVERY_TIMEOUT:?} after the faults stopped: {}",
                 describe_nodes(world)
             ));
         }
         sleep(Duration::from_millis(50)).await;
-        let leaders: Vec<RunningNode> = world.up().into_iter().filter(RunningNode::leads).collect();
-        let Some(leader) = leaders.into_iter().max_by_key(|up| up.node.status().borrow().term) else {
+        let leaders: Vec<RunningNode> = world.running_nodes().into_iter().filter(RunningNode::is_leader).collect();
+        let Some(leader) = leaders.into_iter().max_by_key(|running| running.node.status().borrow().term) else {
             continue;
         };
         // Complete a voter change that a leader failure interrupted.
@@ -128,19 +128,19 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
             break leader;
         }
     };
-    agree(world, &leader, deadline).await
+    wait_for_convergence(world, &leader, deadline).await
 }
 
 /// Waits until all voters have caught up with the leader's state.
-async fn agree(world: &World, leader: &RunningNode, deadline: Instant) -> Result<Vec<u64>, String> {
+async fn wait_for_convergence(world: &World, leader: &RunningNode, deadline: Instant) -> Result<Vec<u64>, String> {
     let state = leader.node.state().borrow().clone();
     let voters = leader.node.status().borrow().voters.clone();
-    world.up().iter().for_each(|up| world.check_running(up));
-    for voter in world.up().into_iter().filter(|up| voters.contains_key(&up.name)) {
-        let mut theirs = voter.node.state();
+    world.running_nodes().iter().for_each(|running| world.check_running(running));
+    for voter in world.running_nodes().into_iter().filter(|running| voters.contains_key(&running.name)) {
+        let mut voter_state = voter.node.state();
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let reached = timeout(remaining, theirs.wait_for(|theirs| theirs.newest >= state.newest)).await;
-        let Ok(Ok(theirs)) = reached else {
+        let reached = timeout(remaining, voter_state.wait_for(|voter_state| voter_state.newest >= state.newest)).await;
+        let Ok(Ok(voter_state)) = reached else {
             return Err(format!(
                 "{} has not caught up with {}: {}",
                 voter.name,
@@ -148,10 +148,10 @@ async fn agree(world: &World, leader: &RunningNode, deadline: Instant) -> Result
                 describe_nodes(world)
             ));
         };
-        if !theirs.entries.starts_with(&state.entries) {
+        if !voter_state.entries.starts_with(&state.entries) {
             return Err(format!(
                 "{} has {:?}, {} has {:?}",
-                voter.name, theirs.entries, leader.name, state.entries
+                voter.name, voter_state.entries, leader.name, state.entries
             ));
         }
     }
@@ -159,21 +159,21 @@ async fn agree(world: &World, leader: &RunningNode, deadline: Instant) -> Result
 }
 
 fn describe_nodes(world: &World) -> String {
-    let one = |up: &RunningNode| {
-        let now = up.node.status().borrow().clone();
-        let is = if now.role == Role::Leader { "leads" } else { "does not lead" };
+    let one = |running: &RunningNode| {
+        let now = running.node.status().borrow().clone();
+        let role = if now.role == Role::Leader { "leads" } else { "does not lead" };
         let quorums = now.quorums;
         let log = now.last_log;
         let applied = now.last_applied;
         format!(
-            "\n  {} {is} in term {}, of {quorums:?}, log to {log:?}, applied to {applied:?}",
-            up.name, now.term
+            "\n  {} {role} in term {}, of {quorums:?}, log to {log:?}, applied to {applied:?}",
+            running.name, now.term
         )
     };
-    world.up().iter().map(one).collect()
+    world.running_nodes().iter().map(one).collect()
 }
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value}")))
 }
 
@@ -184,19 +184,19 @@ fn history_is_linearizable_under_random_faults() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     }
-    let only = number("DEPLOYINATOR_SEED");
-    let count = number("DEPLOYINATOR_SEEDS").unwrap_or(SEEDS);
+    let only = env_number("DEPLOYINATOR_SEED");
+    let count = env_number("DEPLOYINATOR_SEEDS").unwrap_or(SEEDS);
     let seeds = only.map_or(1..=count, |seed| seed..=seed);
     let mut event_counts = BTreeMap::<String, u64>::new();
     let mut completed = 0;
-    let (ended, runs) = mpsc::sync_channel(0);
+    let (sender, runs) = mpsc::sync_channel(0);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     for core in 0..cores {
-        let ended = ended.clone();
+        let sender = sender.clone();
         let mut seeds = seeds.clone().skip(core).step_by(cores);
-        thread::spawn(move || seeds.all(|seed| ended.send((seed, run_seed(seed))).is_ok()));
+        thread::spawn(move || seeds.all(|seed| sender.send((seed, run_seed(seed))).is_ok()));
     }
-    drop(ended);
+    drop(sender);
     for (seed, run) in runs {
         if let Err(violation) = run.end {
             panic!(
@@ -211,7 +211,7 @@ fn history_is_linearizable_under_random_faults() {
     }
     assert_eq!(completed, seeds.count(), "a run has panicked");
     println!("{completed} runs covered {event_counts:?}");
-    if only.is_none() && SEEDS <= count {
+    if only.is_none() && count >= SEEDS {
         let all = ["appended", "unknown outcome", "refused", "read", "power losses", "kills", "partitions"];
         let all = all.into_iter().chain(["changes of voters", "handed over", "snapshot", "pre_vote", "vote"]);
         let missing: Vec<_> = all.filter(|what| !event_counts.contains_key(*what)).collect();

@@ -16,10 +16,10 @@ pub(crate) struct InOrder;
 
 struct Shared<T> {
     value: RwLock<T>,
-    ends: Mutex<Ends>,
+    state: Mutex<State>,
 }
 
-struct Ends {
+struct State {
     version: u64,
     senders: usize,
     receivers: usize,
@@ -34,38 +34,38 @@ pub(crate) struct Receiver<T> {
 }
 
 impl<T> Shared<T> {
-    fn wake(&self, change: impl FnOnce(&mut Ends)) {
-        let mut ends = self.ends.lock().unwrap();
-        change(&mut ends);
-        let waiting = std::mem::take(&mut ends.waiting);
-        drop(ends);
+    fn wake(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock().unwrap();
+        change(&mut state);
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
         waiting.into_iter().for_each(Waker::wake);
     }
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.ends.lock().unwrap().senders += 1;
+        self.0.state.lock().unwrap().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        self.0.wake(|ends| ends.senders -= 1);
+        self.0.wake(|state| state.senders -= 1);
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.ends.lock().unwrap().receivers += 1;
+        self.shared.state.lock().unwrap().receivers += 1;
         Self { shared: Arc::clone(&self.shared), seen: self.seen }
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.shared.ends.lock().unwrap().receivers -= 1;
+        self.shared.state.lock().unwrap().receivers -= 1;
     }
 }
 
@@ -75,26 +75,26 @@ impl Watch for InOrder {
     type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let ends = Ends { version: 0, senders: 1, receivers: 1, waiting: Vec::new() };
-        let shared = Arc::new(Shared { value: RwLock::new(init), ends: Mutex::new(ends) });
+        let state = State { version: 0, senders: 1, receivers: 1, waiting: Vec::new() };
+        let shared = Arc::new(Shared { value: RwLock::new(init), state: Mutex::new(state) });
         (Sender(Arc::clone(&shared)), Receiver { shared, seen: 0 })
     }
 }
 
 impl<T: OptionalSend + OptionalSync> WatchSender<InOrder, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if self.0.ends.lock().unwrap().receivers == 0 {
+        if self.0.state.lock().unwrap().receivers == 0 {
             return Err(SendError(value));
         }
         *self.0.value.write().unwrap() = value;
-        self.0.wake(|ends| ends.version += 1);
+        self.0.wake(|state| state.version += 1);
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
         let modified = modify(&mut self.0.value.write().unwrap());
         if modified {
-            self.0.wake(|ends| ends.version += 1);
+            self.0.wake(|state| state.version += 1);
         }
         modified
     }
@@ -104,24 +104,24 @@ impl<T: OptionalSend + OptionalSync> WatchSender<InOrder, T> for Sender<T> {
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        let mut ends = self.0.ends.lock().unwrap();
-        ends.receivers += 1;
-        Receiver { shared: Arc::clone(&self.0), seen: ends.version }
+        let mut state = self.0.state.lock().unwrap();
+        state.receivers += 1;
+        Receiver { shared: Arc::clone(&self.0), seen: state.version }
     }
 }
 
 impl<T> Receiver<T> {
     fn poll_changed(&mut self, context: &Context<'_>) -> Poll<Result<(), RecvError>> {
-        let mut ends = self.shared.ends.lock().unwrap();
-        if ends.version != self.seen {
-            self.seen = ends.version;
+        let mut state = self.shared.state.lock().unwrap();
+        if state.version != self.seen {
+            self.seen = state.version;
             return Poll::Ready(Ok(()));
         }
-        if ends.senders == 0 {
+        if state.senders == 0 {
             return Poll::Ready(Err(RecvError(())));
         }
-        if !ends.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
-            ends.waiting.push(context.waker().clone());
+        if !state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+            state.waiting.push(context.waker().clone());
         }
         Poll::Pending
     }
@@ -137,7 +137,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<InOrder, T> for Receiver<T> {
     }
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        self.seen = self.shared.ends.lock().unwrap().version;
+        self.seen = self.shared.state.lock().unwrap().version;
         self.shared.value.read().unwrap()
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct World {
     pub(super) net: Net,
     hosts: Arc<Mutex<BTreeMap<NodeId, Host>>>,
     record: Arc<Mutex<Record>>,
-    began: Instant,
+    started_at: Instant,
 }
 
 /// The history, trace and event counts of a run.
@@ -53,7 +53,7 @@ struct Host {
     /// The minimum and maximum flush latency.
     flush_ms: Arc<Mutex<(u64, u64)>>,
     epoch: Epoch,
-    up: Option<RunningNode>,
+    running: Option<RunningNode>,
 }
 
 #[derive(Clone)]
@@ -74,7 +74,7 @@ impl RunningNode {
         }
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.node.status().borrow().role == Role::Leader
     }
 }
@@ -96,13 +96,13 @@ impl World {
             disk: Disk::default(),
             flush_ms: Arc::new(Mutex::new(FAST_FLUSH_MS)),
             epoch: 0,
-            up: None,
+            running: None,
         };
         let hosts = names().into_iter().map(|name| (name, host())).collect();
         let net = Net::new(rng.clone());
         let hosts = Arc::new(Mutex::new(hosts));
         let record = Arc::default();
-        Self { rng, net, hosts, record, began: Instant::now() }
+        Self { rng, net, hosts, record, started_at: Instant::now() }
     }
 
     /// Starts a host's node from its disk, unless it is already running.
@@ -110,7 +110,7 @@ impl World {
         let (disk, flush_ms, epoch) = {
             let mut hosts = self.hosts.lock().unwrap();
             let host = hosts.get_mut(name).unwrap();
-            if host.up.is_some() {
+            if host.running.is_some() {
                 return;
             }
             host.epoch += 1;
@@ -130,9 +130,9 @@ impl World {
         match opened.await {
             Ok(node) => {
                 self.net.open(name, epoch, node.peer());
-                let up = RunningNode { name: name.clone(), node, crashed: InOrder::channel(false).0 };
-                self.hosts.lock().unwrap().get_mut(name).unwrap().up = Some(up);
-                self.log(format!("{name} runs"));
+                let running = RunningNode { name: name.clone(), node, crashed: InOrder::channel(false).0 };
+                self.hosts.lock().unwrap().get_mut(name).unwrap().running = Some(running);
+                self.log(format!("{name} started"));
             }
             Err(error) => record_violation(format!("{name} does not start again: {error}")),
         }
@@ -140,20 +140,20 @@ impl World {
 
     /// Crashes a node. A power loss discards unflushed writes; a kill keeps them.
     pub(super) fn crash(&self, name: &NodeId, loses_power: bool) {
-        let up = {
+        let running = {
             let mut hosts = self.hosts.lock().unwrap();
             let host = hosts.get_mut(name).unwrap();
-            let Some(up) = host.up.take() else { return };
+            let Some(running) = host.running.take() else { return };
             host.disk.turn_off();
             host.disk = if loses_power { host.disk.after_power_loss() } else { host.disk.after_kill() };
-            up
+            running
         };
-        self.check_running(&up);
+        self.check_running(&running);
         self.net.disconnect(name);
-        up.crashed.send_if_different(true);
+        running.crashed.send_if_different(true);
         self.log(format!("{name} {}", if loses_power { "loses its power" } else { "is killed" }));
         self.count_event(if loses_power { "power losses" } else { "kills" });
-        drop(Runtime::spawn(async move { up.node.halt().await }));
+        drop(Runtime::spawn(async move { running.node.halt().await }));
     }
 
     /// Sets the range of a disk's flush latency.
@@ -162,23 +162,23 @@ impl World {
     }
 
     /// The running nodes.
-    pub(super) fn up(&self) -> Vec<RunningNode> {
-        self.hosts.lock().unwrap().values().filter_map(|host| host.up.clone()).collect()
+    pub(super) fn running_nodes(&self) -> Vec<RunningNode> {
+        self.hosts.lock().unwrap().values().filter_map(|host| host.running.clone()).collect()
     }
 
     /// A random node that claims to be the leader, or any running node if there is none.
-    pub(super) fn some_leader(&self) -> Option<RunningNode> {
-        let up = self.up();
-        let leaders: Vec<RunningNode> = up.iter().filter(|up| up.leads()).cloned().collect();
-        let of = if leaders.is_empty() { up } else { leaders };
+    pub(super) fn pick_leader(&self) -> Option<RunningNode> {
+        let running = self.running_nodes();
+        let leaders: Vec<RunningNode> = running.iter().filter(|running| running.is_leader()).cloned().collect();
+        let of = if leaders.is_empty() { running } else { leaders };
         (!of.is_empty()).then(|| self.rng.pick(&of))
     }
 
     /// Records a violation if the node has stopped unexpectedly.
-    pub(super) fn check_running(&self, up: &RunningNode) {
-        let status = up.node.status().borrow().clone();
+    pub(super) fn check_running(&self, running: &RunningNode) {
+        let status = running.node.status().borrow().clone();
         if status.role == Role::Stopped {
-            record_violation(format!("{} stopped by itself: {}", up.name, status.stop_reason()));
+            record_violation(format!("{} stopped by itself: {}", running.name, status.stop_reason()));
         }
     }
 
@@ -199,7 +199,7 @@ impl World {
 
     /// Adds a line to the trace that is printed on failure.
     pub(super) fn log(&self, what: impl AsRef<str>) {
-        let line = format!("{:>6} ms  {}", self.began.elapsed().as_millis(), what.as_ref());
+        let line = format!("{:>6} ms  {}", self.started_at.elapsed().as_millis(), what.as_ref());
         self.record.lock().unwrap().trace.push(line);
     }
 

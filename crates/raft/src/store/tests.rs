@@ -22,7 +22,7 @@ use crate::{
         Stored,
         golden::{self, Golden},
     },
-    testing::{Order, Tally},
+    testing::{TallyCommand, Tally},
     types::{Entry, LogId, Proposal, SnapshotMeta, Types, Vote},
 };
 
@@ -47,7 +47,7 @@ fn log_id(index: u64) -> LogId<Tally> {
 }
 
 fn entry(index: u64) -> Entry<Tally> {
-    RawEntry { log_id: log_id(index), payload: EntryPayload::Normal(Proposal(Order::Add(index))) }
+    RawEntry { log_id: log_id(index), payload: EntryPayload::Normal(Proposal(TallyCommand::Add(index))) }
 }
 
 /// A closed file that holds the entries 0 to 199.
@@ -76,7 +76,7 @@ impl StoreBuilder<Types<Tally>, Store, Applier<Tally>, TempDir> for Builder {
 }
 
 #[tokio::test]
-async fn openrafts_own_suite_passes() {
+async fn store_passes_openraft_test_suite() {
     Suite::test_all(Builder).await.unwrap();
 }
 
@@ -87,7 +87,7 @@ async fn entries_survive_reopening() {
 }
 
 #[tokio::test]
-async fn another_node_and_another_cluster_are_refused() {
+async fn open_rejects_wrong_node_or_cluster() {
     let dir = filled().await;
     let other = Store::open::<Tally>(dir.path(), &"i-2_b".parse().unwrap(), &cluster());
     assert!(matches!(other, Err(OpenError::OtherNode { found, .. }) if found == node()));
@@ -108,7 +108,7 @@ async fn file_is_locked_until_closed() {
 }
 
 #[tokio::test]
-async fn a_newer_format_is_refused() {
+async fn newer_format_is_refused() {
     let dir = filled().await;
     edit(dir.path(), |transaction| {
         let newer = serde_json::to_vec(&(FORMAT + 1)).unwrap();
@@ -118,7 +118,7 @@ async fn a_newer_format_is_refused() {
 }
 
 #[tokio::test]
-async fn a_hole_in_the_log_is_refused() {
+async fn hole_in_the_log_is_refused() {
     let dir = filled().await;
     edit(dir.path(), |transaction| {
         transaction.open_table(LOG).unwrap().remove(100).unwrap();
@@ -128,7 +128,7 @@ async fn a_hole_in_the_log_is_refused() {
 }
 
 #[tokio::test]
-async fn a_command_of_a_newer_release_is_refused() {
+async fn open_rejects_unknown_command() {
     let dir = filled().await;
     edit(dir.path(), |transaction| {
         let mut log = transaction.open_table(LOG).unwrap();
@@ -139,7 +139,7 @@ async fn a_command_of_a_newer_release_is_refused() {
 }
 
 #[tokio::test]
-async fn a_directory_that_cannot_be_used_is_refused() {
+async fn open_rejects_unusable_directory() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("file");
     fs::write(&file, "").unwrap();
@@ -155,7 +155,7 @@ async fn deleted_file_is_detected() {
 }
 
 #[tokio::test]
-async fn a_torn_copy_is_refused() {
+async fn open_rejects_truncated_file() {
     let whole = filled().await;
     let bytes = fs::read(whole.path().join(FILE_NAME)).unwrap();
     for length in [0, 1, 100, 4096, bytes.len() / 4, bytes.len() / 2, bytes.len() - 4096, bytes.len() - 1] {
@@ -171,7 +171,7 @@ async fn a_torn_copy_is_refused() {
 
 /// Corruption must either be detected on open or leave the entries intact.
 #[tokio::test]
-async fn a_flipped_byte_is_refused_or_harmless() {
+async fn flipped_byte_is_refused_or_harmless() {
     let whole = filled().await;
     let bytes = fs::read(whole.path().join(FILE_NAME)).unwrap();
     let mut refused = 0;
@@ -183,7 +183,7 @@ async fn a_flipped_byte_is_refused_or_harmless() {
         match open(dir.path()) {
             Ok(mut store) => {
                 let whole = entries(&mut store).await.into_iter().eq((0..200).map(entry));
-                assert!(whole, "a byte at {offset} cost or changed entries");
+                assert!(whole, "corruption at {offset} lost or changed entries");
             }
             Err(_) => refused += 1,
         }
@@ -192,7 +192,7 @@ async fn a_flipped_byte_is_refused_or_harmless() {
 }
 
 #[tokio::test]
-async fn purged_entries_are_gone_and_a_snapshot_must_hold_them() {
+async fn purged_log_requires_covering_snapshot() {
     let dir = filled().await;
     let mut store = open(dir.path()).unwrap();
     RaftLogStorage::<Types<Tally>>::purge(&mut store, log_id(149)).await.unwrap();
@@ -209,7 +209,7 @@ async fn purged_entries_are_gone_and_a_snapshot_must_hold_them() {
 }
 
 #[tokio::test]
-async fn a_late_snapshot_does_not_replace_a_newer_one() {
+async fn late_snapshot_does_not_replace_a_newer_one() {
     let dir = filled().await;
     let store = open(dir.path()).unwrap();
     store.save_snapshot(&snapshot(160)).unwrap();
@@ -279,7 +279,7 @@ fn stored_values_match_the_golden_file() {
 }
 
 #[test]
-fn a_membership_with_a_voter_without_an_address_is_refused() {
+fn voter_without_address_fails_to_decode() {
     let entry = Golden::disk().take("entry.membership").replace(r#"["b","c"]"#, r#"["b","x"]"#);
     let error = decode::<Entry<Tally>>(entry.as_bytes()).unwrap_err();
     assert!(error.to_string().contains("invalid membership"), "{error}");

@@ -10,7 +10,7 @@ use openraft::raft::{
 use super::*;
 use crate::{
     format::golden::{Golden, candidate_vote, entries, leader_vote, log_id, node, snapshot_meta},
-    testing::{Order, Tally},
+    testing::{TallyCommand, Tally},
     types::Types,
 };
 
@@ -48,8 +48,8 @@ fn messages_match_the_golden_file() {
 }
 
 #[test]
-fn kinds_keep_their_names() {
-    assert_eq!([Append::<Order>::KIND, RequestVote::KIND, PreVote::KIND], ["append", "vote", "pre_vote"]);
+fn message_kind_names_are_stable() {
+    assert_eq!([Append::<TallyCommand>::KIND, RequestVote::KIND, PreVote::KIND], ["append", "vote", "pre_vote"]);
     assert_eq!(
         [TransferLeader::KIND, InstallSnapshot::KIND, SnapshotPart::KIND],
         ["transfer_leader", "snapshot", "snapshot_part"]
@@ -67,8 +67,8 @@ fn heartbeat() -> AppendEntriesRequest<Raft> {
 }
 
 fn appends(golden: &mut Golden) {
-    assert_converts::<Append<Order>, _>(golden.take("append"), append());
-    assert_converts::<Append<Order>, _>(golden.take("append.heartbeat"), heartbeat());
+    assert_converts::<Append<TallyCommand>, _>(golden.take("append"), append());
+    assert_converts::<Append<TallyCommand>, _>(golden.take("append.heartbeat"), heartbeat());
     for (name, answer) in [
         ("append.success", AppendEntriesResponse::<Raft>::Success),
         ("append.partial", AppendEntriesResponse::PartialSuccess(Some(log_id(8)))),

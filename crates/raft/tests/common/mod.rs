@@ -27,27 +27,27 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     pub sum: u64,
-    pub orders: u64,
+    pub applied: u64,
     pub newest: Revision,
     pub notes: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Order {
+pub enum TallyCommand {
     Add(u64),
-    Note(String),
+    AddNote(String),
 }
 
 impl Machine for Tally {
-    type Command = Order;
+    type Command = TallyCommand;
     type Reply = u64;
-    fn apply(&mut self, revision: Revision, order: &Order) -> u64 {
+    fn apply(&mut self, revision: Revision, command: &TallyCommand) -> u64 {
         assert!(self.newest < revision, "{revision} was applied after {}", self.newest);
         self.newest = revision;
-        self.orders += 1;
-        match order {
-            Order::Add(amount) => self.sum += amount,
-            Order::Note(note) => self.notes.push(note.clone()),
+        self.applied += 1;
+        match command {
+            TallyCommand::Add(amount) => self.sum += amount,
+            TallyCommand::AddNote(note) => self.notes.push(note.clone()),
         }
         self.sum
     }
@@ -62,7 +62,7 @@ pub fn ids<const N: usize>(names: [&str; N]) -> BTreeSet<NodeId> {
 }
 
 /// Waits until the watched value satisfies `wanted`.
-pub async fn until<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted: impl Fn(&T) -> bool) -> T {
+pub async fn wait_for<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted: impl Fn(&T) -> bool) -> T {
     match tokio::time::timeout(WAIT_TIMEOUT, watched.wait_for(wanted)).await {
         Ok(Ok(value)) => value.clone(),
         Ok(Err(_)) => panic!("the node ended before {what}"),
@@ -109,13 +109,13 @@ impl Group {
     }
 
     /// Starts the named nodes, and bootstraps them as a group.
-    pub async fn formed<const N: usize>(names: [&str; N]) -> Self {
+    pub async fn bootstrapped<const N: usize>(names: [&str; N]) -> Self {
         let mut group = Self::new();
-        group.form(names).await;
+        group.bootstrap(names).await;
         group
     }
 
-    pub async fn form<const N: usize>(&mut self, names: [&str; N]) {
+    pub async fn bootstrap<const N: usize>(&mut self, names: [&str; N]) {
         for name in names {
             self.start(name).await;
         }
@@ -183,11 +183,11 @@ impl Group {
     }
 
     /// Commits a command through the current leader.
-    pub async fn commit(&self, order: Order) -> Revision {
+    pub async fn commit(&self, command: TallyCommand) -> Revision {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
             let leader = self.leader().await;
-            match self.hosts[&leader].node.propose(order.clone(), CALL_TIMEOUT).await {
+            match self.hosts[&leader].node.propose(command.clone(), CALL_TIMEOUT).await {
                 Ok((revision, _)) => return revision,
                 Err(ProposeError::NotLeader { .. } | ProposeError::NoQuorum) => {}
                 Err(error) => panic!("{error}"),
@@ -197,22 +197,22 @@ impl Group {
     }
 
     /// Waits until every node has applied `revision`, and all agree.
-    pub async fn agree(&self, revision: Revision) -> Tally {
+    pub async fn wait_for_convergence(&self, revision: Revision) -> Tally {
         let mut states = Vec::new();
         for (name, host) in &self.hosts {
             let what = format!("{name} applies {revision}");
-            states.push(until(host.node.state(), &what, |state| state.newest >= revision).await);
+            states.push(wait_for(host.node.state(), &what, |state| state.newest >= revision).await);
         }
         assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "the nodes differ");
         states[0].as_ref().clone()
     }
 
-    pub async fn status(
+    pub async fn wait_for_status(
         &self,
         name: &NodeId,
         what: &str,
         wanted: impl Fn(&RaftStatus) -> bool,
     ) -> RaftStatus {
-        until(self.hosts[name].node.status(), &format!("{name}: {what}"), wanted).await
+        wait_for(self.hosts[name].node.status(), &format!("{name}: {what}"), wanted).await
     }
 }

@@ -67,7 +67,7 @@ impl Network {
     pub fn dial(&self, from: NodeId) -> Dial {
         let network = self.clone();
         Arc::new(move |to, _, configure| {
-            let proxy = network.proxy(&from, to).expect("a proxy on loopback");
+            let proxy = network.proxy(&from, to).expect("bind a loopback port");
             Ok(configure(Endpoint::from_shared(format!("http://{proxy}"))?).connect_lazy())
         })
     }
@@ -80,29 +80,29 @@ impl Network {
         let network = self.clone();
         let ends = [from.clone(), to.clone()];
         tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                tokio::spawn(network.clone().connect(near, ends.clone()));
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(network.clone().connect(client, ends.clone()));
             }
         });
         Ok(address)
     }
 
-    async fn connect(self, near: TcpStream, ends: [NodeId; 2]) {
-        self.open(&ends).await;
+    async fn connect(self, client: TcpStream, ends: [NodeId; 2]) {
+        self.wait_for_link(&ends).await;
         let address = self.servers.borrow().get(&ends[1]).copied();
         let Some(address) = address else { return };
-        let Ok(far) = TcpStream::connect(address).await else { return };
-        if near.set_nodelay(true).and(far.set_nodelay(true)).is_err() {
+        let Ok(server) = TcpStream::connect(address).await else { return };
+        if client.set_nodelay(true).and(server.set_nodelay(true)).is_err() {
             return;
         }
-        let (near_read, near_write) = near.into_split();
-        let (far_read, far_write) = far.into_split();
+        let (client_read, client_write) = client.into_split();
+        let (server_read, server_write) = server.into_split();
         // Close both directions when either ends, so that clients detect a dead server.
         let mut servers = self.servers.subscribe();
         tokio::select! {
             _ = servers.wait_for(|servers| servers.get(&ends[1]) != Some(&address)) => {}
-            () = self.forward(near_read, far_write, &ends, &ends[1]) => {}
-            () = self.forward(far_read, near_write, &ends, &ends[0]) => {}
+            () = self.forward(client_read, server_write, &ends, &ends[1]) => {}
+            () = self.forward(server_read, client_write, &ends, &ends[0]) => {}
         }
     }
 
@@ -115,7 +115,7 @@ impl Network {
     ) {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            self.open(ends).await;
+            self.wait_for_link(ends).await;
             self.wait_for_inbound(receiver).await;
             if to.write_all(&buffer[..length]).await.is_err() {
                 return;
@@ -124,7 +124,7 @@ impl Network {
     }
 
     /// Waits until neither end is cut off.
-    async fn open(&self, ends: &[NodeId; 2]) {
+    async fn wait_for_link(&self, ends: &[NodeId; 2]) {
         let mut cut = self.cut.subscribe();
         let waited = cut.wait_for(|cut| ends.iter().all(|end| !cut.contains(end))).await;
         assert!(waited.is_ok(), "the network outlives its proxies");

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_that_cannot_be_recorded_does_not_begin() {
+    fn trial_does_not_start_if_record_is_unwritable() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = &temporary.path().join("missing");
         let mut record = Record { dir, guard: Guard::new(trial(Stage::Created)), is_saved: true };
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_is_running_while_it_holds_the_lock() {
+    fn guard_is_running_while_it_holds_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let lock = files::open_lock(dir.path()).unwrap();
         assert!(!files::is_running(dir.path()));

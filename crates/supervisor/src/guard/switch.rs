@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_units_that_the_release_broke_fail_it() {
+    fn switch_ignores_previously_failed_and_user_units() {
         let old = "Failed to start old.service\nwarning: the following units failed: old.service";
         assert_eq!(verdict(4, old), "Done");
         assert_eq!(verdict(4, &format!("{old}\nJan 01 web systemd[1]: Failed to start a.service")), "Done");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_that_has_begun_is_not_busy() {
+    fn switch_is_busy_only_on_lock_failure() {
         assert_eq!(verdict(11, "Could not acquire lock"), "Busy");
         assert_eq!(verdict(11, "activating the configuration...\nUnable to list users with logind"), "11");
     }

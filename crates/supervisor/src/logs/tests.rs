@@ -15,7 +15,7 @@ fn write(logs: &Logs, fence: Fence, attempt: u64, text: &[u8]) {
 }
 
 #[test]
-fn a_tail_spans_attempts_and_starts_at_a_line() {
+fn tail_spans_attempts_and_starts_at_a_line() {
     let dir = tempfile::tempdir().unwrap();
     let logs = Logs::open(dir.path()).unwrap();
     write(&logs, fence(1), 9, b"other fence\n");

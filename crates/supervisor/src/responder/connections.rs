@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_busy_until_the_server_closes_its_last_connection() {
+    fn port_is_busy_until_the_server_closes_its_last_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         assert_eq!(usage(address), Usage::Idle);

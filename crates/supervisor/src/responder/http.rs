@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_target_is_looked_up_by_the_host_header() {
+    fn target_is_looked_up_by_the_host_header() {
         let targets = "10.0.0.11=1 10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180";
         for (host, port) in [
             ("10.0.0.1:8079", Some(8080)),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_is_read_from_either_header() {
+    fn target_is_read_from_either_header() {
         let haproxy = "X-Haproxy-Server-State";
         for (header, value, expected) in [
             ("Target", "10.0.0.1:8080", (Some(8080), "", None)),

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_header_that_is_invalid_or_has_no_request_is_rejected() {
+    async fn header_that_is_invalid_or_has_no_request_is_rejected() {
         for (sent, cause) in [
             (Vec::new(), Cause::NoRequest),
             (b"PROXY UNKNOWN\r\n".to_vec(), Cause::NoRequest),

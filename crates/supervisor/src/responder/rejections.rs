@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_scan_is_bounded_hides_no_balancer_and_expires() {
+    fn port_scan_entries_are_bounded_and_expire() {
         let settings = Settings {
             listen: ([10, 0, 0, 1], 8079).into(),
             service_ip: [10, 0, 0, 1].into(),

@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn added_front_gets_time_for_its_first_check() {
+    fn new_balancer_gets_grace_period_for_first_check() {
         let silences = &mut Silences::default();
         let both = [(1, 32), (2, 32)];
         assert_eq!(silent(silences, &both[..1], &[1], 0), "");
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn network_is_silent_only_without_any_node() {
+    fn subnet_is_silent_only_if_all_addresses_are() {
         let silences = &mut Silences::default();
         let from = [(0, 24)];
         assert_eq!(silent(silences, &from, &[1, 2], 0), "");

@@ -13,7 +13,7 @@ use ports::{
 };
 use rustix::process::{Pid, Signal};
 
-use crate::world::{self, AGENT_DIR, GRACE, World, fence, is_alive, kill, pid, until_gone};
+use crate::world::{self, AGENT_DIR, GRACE, World, fence, is_alive, kill, pid, wait_until_gone};
 
 const SLEEP_SCRIPT: &str = "exec sleep 1000";
 
@@ -39,14 +39,14 @@ async fn service_survives_kill_of_agent_process_group() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let started: u32 = world.file("agent-started").await.trim().parse().unwrap();
+    let started: u32 = world.wait_for_file("agent-started").await.trim().parse().unwrap();
     let keeper = world.keeper();
     let group = Pid::from_raw(agent.id().cast_signed()).unwrap();
     rustix::process::kill_process_group(group, Signal::KILL).unwrap();
     agent.wait().unwrap();
     let now = world.client.observe().await.unwrap();
     assert_eq!(pid(&now), started);
-    assert_eq!(world.keeper(), keeper, "another keeper");
+    assert_eq!(world.keeper(), keeper, "keeper should survive");
     assert!(is_alive(started));
     // Repeating the start under the same grant is a no-op.
     let again = world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
@@ -68,8 +68,8 @@ async fn next_keeper_adopts_service_after_sigkill() {
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     // The exit of an adopted process is detected, but its status is unknown.
     kill(pid(&first), Signal::KILL);
-    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
-    assert!(matches!(ended.process, Process::Exited { exit: Exit::Unknown, .. }), "{ended:?}");
+    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    assert!(matches!(exited.process, Process::Exited { exit: Exit::Unknown, .. }), "{exited:?}");
 }
 
 #[tokio::test]
@@ -81,10 +81,10 @@ async fn exit_without_keeper_is_unknown_and_restartable() {
         world.client.keep_running(fence(revision), keep).await.unwrap();
         world.kill_keeper(Signal::KILL).await;
         kill(pid(&first), Signal::KILL);
-        until_gone(pid(&first)).await;
+        wait_until_gone(pid(&first)).await;
         if keep {
             let next =
-                world.process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. })).await;
+                world.wait_for_process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. })).await;
             assert_ne!(pid(&next), pid(&first));
         } else {
             let now = world.client.observe().await.unwrap();
@@ -122,7 +122,7 @@ async fn stopping_adopted_service_kills_descendants() {
     let serve = world
         .script("serve", "trap '' TERM\nsetsid sleep 1000 &\nsleep 1000 &\nwhile :; do sleep 1000; done");
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.sleepers(3).await;
+    world.wait_for_sleepers(3).await;
     world.kill_keeper(Signal::KILL).await;
     world.client.stop(fence(5), std::time::Duration::from_millis(100)).await.unwrap();
     assert!(!is_alive(pid(&first)));
@@ -138,7 +138,7 @@ async fn shutting_down_leaves_nothing_behind() {
     world.client.migrate(&world.launch(5, "a", &serve)).await.unwrap();
     let keeper = world.keeper();
     world.client.shut_down(GRACE).await.unwrap();
-    until_gone(keeper).await;
+    wait_until_gone(keeper).await;
     assert!(!is_alive(pid(&first)));
     assert_eq!(world.programs(), [] as [u32; 0]);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
@@ -154,7 +154,7 @@ async fn only_idle_keeper_can_be_retired() {
     world.client.stop(fence(5), GRACE).await.unwrap();
     let old = world.keeper();
     world.client.retire().await.unwrap();
-    until_gone(old).await;
+    wait_until_gone(old).await;
     // A start replaces an idle keeper only if the client expects a different executable.
     let mut options = world::options(&world.dir());
     options.program = Some("/bin/sh".into());
@@ -165,9 +165,9 @@ async fn only_idle_keeper_can_be_retired() {
     let new = world.keeper();
     assert_ne!(new, old);
     client.start(&world.launch(6, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new, "it runs a service");
+    assert_eq!(world.keeper(), new, "busy keeper should not be replaced");
     client.stop(fence(6), GRACE).await.unwrap();
     options.program = Some(std::env::current_exe().unwrap());
     supervisor::KeeperClient::new(options).start(&world.launch(7, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new, "it runs the wanted program");
+    assert_eq!(world.keeper(), new, "up-to-date keeper should not be replaced");
 }

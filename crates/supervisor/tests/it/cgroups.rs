@@ -7,7 +7,7 @@ use rustix::process::Signal;
 
 use crate::world::{GRACE, World, fence, is_alive, pid, skipped};
 
-/// A temporary cgroup below the root cgroup.
+/// A temporary cgroup under the root cgroup.
 struct TestCgroup(PathBuf);
 
 impl TestCgroup {
@@ -65,10 +65,10 @@ async fn service_starts_in_own_cgroup_without_keeper() {
     let name = group.file_name().unwrap().to_str().unwrap();
     assert!(name.starts_with("web-") && name.ends_with("-serve"), "{name}");
     assert!(cgroup(pid(&now)).ends_with(name));
-    assert!(world.file("born").await.contains(name), "must apply from the start");
+    assert!(world.wait_for_file("born").await.contains(name), "must apply from the start");
     assert_eq!(cgroup(world.keeper()), home);
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert_eq!(parent.groups(), [] as [PathBuf; 0], "it is removed with its service");
+    assert_eq!(parent.groups(), [] as [PathBuf; 0], "stop should remove the cgroup");
 }
 
 #[tokio::test]
@@ -81,7 +81,7 @@ async fn stop_kills_orphans_from_earlier_keeper() {
     let mut launch = world.launch(5, "a", &serve);
     launch.manner.cgroup = Some(parent.0.clone());
     world.client.start(&launch).await.unwrap();
-    let sleepers = world.sleepers(2).await;
+    let sleepers = world.wait_for_sleepers(2).await;
     world.kill_keeper(Signal::KILL).await;
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);

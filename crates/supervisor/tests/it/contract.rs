@@ -18,9 +18,9 @@ trait Fixture {
     type Supervisor: Supervisor;
     fn supervisor(&self) -> &Self::Supervisor;
     /// A program that runs until it is stopped.
-    fn runs(&self) -> PathBuf;
+    fn sleeping_program(&self) -> PathBuf;
     /// A program that writes "bye" and exits with 7.
-    fn exits(&self) -> PathBuf;
+    fn failing_program(&self) -> PathBuf;
     fn launch(&self, revision: u64, release: &str, program: PathBuf) -> Launch;
     /// Kills the service from outside.
     fn crash(&self, now: &Observation);
@@ -33,10 +33,10 @@ impl Fixture for Real {
     fn supervisor(&self) -> &KeeperClient {
         &self.0.client
     }
-    fn runs(&self) -> PathBuf {
+    fn sleeping_program(&self) -> PathBuf {
         self.0.script("runs", "exec sleep 1000")
     }
-    fn exits(&self) -> PathBuf {
+    fn failing_program(&self) -> PathBuf {
         self.0.script("exits", "echo bye\nexit 7")
     }
     fn launch(&self, revision: u64, release: &str, program: PathBuf) -> Launch {
@@ -54,10 +54,10 @@ impl Fixture for Fake {
     fn supervisor(&self) -> &FakeSupervisor {
         &self.0
     }
-    fn runs(&self) -> PathBuf {
+    fn sleeping_program(&self) -> PathBuf {
         "/runs".into()
     }
-    fn exits(&self) -> PathBuf {
+    fn failing_program(&self) -> PathBuf {
         self.0.script("/exits", Program::Exits { exit: Exit::Code(7), output: "bye\n".to_owned() });
         "/exits".into()
     }
@@ -110,7 +110,7 @@ async fn until<B: Fixture>(fixture: &B, what: &str, wanted: impl Fn(&Observation
 async fn start_is_idempotent<B: Fixture>(fixture: &B) {
     let before = fixture.supervisor().observe().await.unwrap();
     assert_eq!((before.process, before.migration, before.fence), (Process::Stopped, None, None));
-    let launch = fixture.launch(5, "a", fixture.runs());
+    let launch = fixture.launch(5, "a", fixture.sleeping_program());
     let first = fixture.supervisor().start(&launch).await.unwrap();
     assert!(first.change > before.change);
     assert_eq!(first.fence, Some(fence(5)));
@@ -125,34 +125,34 @@ async fn start_is_idempotent<B: Fixture>(fixture: &B) {
 
 async fn only_older_fences_are_rejected<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
+    supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     let stale = |done: Result<Observation, SupervisorError>| {
         let refused = done.unwrap_err();
         let SupervisorError::Stale { offered, newest } = refused else { panic!("{refused:?}") };
         assert_eq!((offered, newest), (fence(4), fence(5)));
     };
-    stale(supervisor.start(&fixture.launch(4, "a", fixture.runs())).await);
+    stale(supervisor.start(&fixture.launch(4, "a", fixture.sleeping_program())).await);
     stale(supervisor.stop(fence(4), GRACE).await);
     stale(supervisor.keep_running(fence(4), true).await);
     supervisor.keep_running(fence(5), false).await.unwrap();
     // Migrations have their own lock, and therefore their own fence.
-    let migrated = supervisor.migrate(&fixture.launch(3, "a", fixture.runs())).await.unwrap();
+    let migrated = supervisor.migrate(&fixture.launch(3, "a", fixture.sleeping_program())).await.unwrap();
     assert_eq!(migrated.fence, Some(fence(5)));
-    let refused = supervisor.migrate(&fixture.launch(2, "a", fixture.runs())).await.unwrap_err();
+    let refused = supervisor.migrate(&fixture.launch(2, "a", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     let refused = supervisor.stop_migration(fence(2), GRACE).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     // A stop also advances the fence.
     supervisor.stop(fence(6), GRACE).await.unwrap();
-    let refused = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap_err();
+    let refused = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
 }
 
 async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
+    supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     for (revision, release) in [(6, "a"), (6, "b"), (5, "b")] {
-        let refused = supervisor.start(&fixture.launch(revision, release, fixture.runs())).await.unwrap_err();
+        let refused = supervisor.start(&fixture.launch(revision, release, fixture.sleeping_program())).await.unwrap_err();
         let SupervisorError::Occupied { release, fence: held } = refused else { panic!("{refused:?}") };
         assert_eq!((release.as_str(), held), ("a", fence(5)));
     }
@@ -162,29 +162,29 @@ async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
 
 async fn exited_service_restarts_only_on_request<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
-    let ended = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+    supervisor.start(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
+    let exited = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     let release = "a".parse().unwrap();
     assert_eq!(
-        ended.process,
+        exited.process,
         Process::Exited { release, fence: fence(5), exit: Exit::Code(7), restarts: 0, note: None }
     );
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "bye\n");
-    let later = tokio::time::timeout(Duration::from_millis(300), supervisor.changed(ended.change)).await;
+    let later = tokio::time::timeout(Duration::from_millis(300), supervisor.changed(exited.change)).await;
     assert!(later.is_err(), "{later:?}");
     supervisor.keep_running(fence(5), true).await.unwrap();
     until(fixture, "restart", |now| matches!(now.process, Process::Exited { restarts: 1.., .. })).await;
     // A new start replaces an exited process, under the same fence or a newer one.
     supervisor.stop(fence(5), GRACE).await.unwrap();
-    supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+    supervisor.start(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
     until(fixture, "exit", |now| matches!(now.process, Process::Exited { restarts: 0, .. })).await;
-    let again = supervisor.start(&fixture.launch(6, "b", fixture.runs())).await.unwrap();
+    let again = supervisor.start(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap();
     assert!(matches!(again.process, Process::Running { restarts: 0, .. }), "{again:?}");
 }
 
 async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
+    let first = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
     fixture.crash(&first);
     let next =
@@ -193,14 +193,14 @@ async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
     assert!(next.change >= first.change + 2, "the exit is a change, and so is the restart");
     supervisor.keep_running(fence(5), false).await.unwrap();
     fixture.crash(&next);
-    let ended = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
-    assert!(matches!(ended.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }), "{ended:?}");
+    let exited = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+    assert!(matches!(exited.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }), "{exited:?}");
 }
 
 async fn stop_is_idempotent_and_not_an_exit<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     assert_eq!(supervisor.stop(fence(4), GRACE).await.unwrap().process, Process::Stopped);
-    let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
+    let first = supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
     let stopped = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
@@ -209,7 +209,7 @@ async fn stop_is_idempotent_and_not_an_exit<B: Fixture>(fixture: &B) {
     let again = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(again, stopped);
     // Stopping an exited service marks it as stopped, and prevents restarts.
-    supervisor.start(&fixture.launch(7, "a", fixture.exits())).await.unwrap();
+    supervisor.start(&fixture.launch(7, "a", fixture.failing_program())).await.unwrap();
     until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     assert_eq!(supervisor.stop(fence(7), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(supervisor.keep_running(fence(7), true).await.unwrap().process, Process::Stopped);
@@ -227,7 +227,7 @@ async fn exec_failure_is_reported_immediately<B: Fixture>(fixture: &B) {
     let refused = supervisor.migrate(&launch).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused:?}");
     assert_eq!(supervisor.observe().await.unwrap().migration, None);
-    supervisor.migrate(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+    supervisor.migrate(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
     until(fixture, "end of the migration", |now| {
         matches!(now.migration, Some((_, MigrationRun::Ended { exit: Exit::Code(7), .. })))
     })
@@ -236,22 +236,22 @@ async fn exec_failure_is_reported_immediately<B: Fixture>(fixture: &B) {
 
 async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    let launch = fixture.launch(5, "a", fixture.exits());
+    let launch = fixture.launch(5, "a", fixture.failing_program());
     supervisor.migrate(&launch).await.unwrap();
-    let ended = |now: &Observation| {
+    let exited = |now: &Observation| {
         let wanted = MigrationRun::Ended { fence: fence(5), exit: Exit::Code(7) };
         now.migration.as_ref().is_some_and(|(release, run)| release.as_str() == "a" && *run == wanted)
     };
-    let first = until(fixture, "end of the migration", ended).await;
+    let first = until(fixture, "end of the migration", exited).await;
     assert_eq!(first.process, Process::Stopped);
     let again = supervisor.migrate(&launch).await.unwrap();
     assert_eq!(again, first, "it was started again");
     assert_eq!(supervisor.tail(fence(5), true, 100).await.unwrap(), "bye\n");
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "");
-    let other = supervisor.migrate(&fixture.launch(5, "b", fixture.exits())).await.unwrap_err();
+    let other = supervisor.migrate(&fixture.launch(5, "b", fixture.failing_program())).await.unwrap_err();
     assert!(matches!(other, SupervisorError::Occupied { .. }), "one grant, one release: {other:?}");
     // A newer grant, which an operator must approve, may run the migration again.
-    supervisor.migrate(&fixture.launch(6, "a", fixture.exits())).await.unwrap();
+    supervisor.migrate(&fixture.launch(6, "a", fixture.failing_program())).await.unwrap();
     until(fixture, "second end", |now| {
         matches!(&now.migration, Some((_, MigrationRun::Ended { fence: held, .. })) if *held == fence(6))
     })
@@ -260,12 +260,12 @@ async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
 
 async fn running_migration_can_be_stopped<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
-    let service = supervisor.start(&fixture.launch(4, "a", fixture.runs())).await.unwrap();
-    let launch = fixture.launch(5, "b", fixture.runs());
+    let service = supervisor.start(&fixture.launch(4, "a", fixture.sleeping_program())).await.unwrap();
+    let launch = fixture.launch(5, "b", fixture.sleeping_program());
     let first = supervisor.migrate(&launch).await.unwrap();
     assert!(matches!(first.migration, Some((_, MigrationRun::Running { .. }))), "{first:?}");
     assert_eq!(supervisor.migrate(&launch).await.unwrap(), first);
-    let refused = supervisor.migrate(&fixture.launch(6, "b", fixture.runs())).await.unwrap_err();
+    let refused = supervisor.migrate(&fixture.launch(6, "b", fixture.sleeping_program())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");
     let stopped = supervisor.stop_migration(fence(6), GRACE).await.unwrap();
     let (_, run) = stopped.migration.clone().unwrap();
@@ -277,7 +277,7 @@ async fn running_migration_can_be_stopped<B: Fixture>(fixture: &B) {
 async fn tail_starts_at_line_boundary<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     for _ in 0..3 {
-        supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+        supervisor.start(&fixture.launch(5, "a", fixture.failing_program())).await.unwrap();
         until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     }
     for (limit, wanted) in

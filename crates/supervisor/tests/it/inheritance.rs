@@ -33,7 +33,7 @@ fn nice(pid: u32) -> String {
 /// Signals 32 and 33 are reserved by libc, which ignores them in every process that it spawns.
 const LIBC_SIGNALS: u64 = 0b11 << 31;
 
-fn check(pid: u32) {
+fn assert_default_settings(pid: u32) {
     let ignored = u64::from_str_radix(&status(pid, "SigIgn"), 16).unwrap();
     assert_eq!(ignored & !LIBC_SIGNALS, 0, "{ignored:x}");
     assert_eq!(status(pid, "SigBlk"), "0000000000000000");
@@ -53,8 +53,8 @@ async fn service_does_not_inherit_process_settings() {
     options.keeper_command.splice(0..0, DIRTY_PARENT.map(OsString::from));
     let client = KeeperClient::new(options);
     let first = client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.sleepers(1).await;
-    check(pid(&first));
+    world.wait_for_sleepers(1).await;
+    assert_default_settings(pid(&first));
     // The same holds after an automatic restart.
     client.keep_running(world::fence(5), true).await.unwrap();
     world::kill(pid(&first), Signal::KILL);
@@ -62,6 +62,6 @@ async fn service_does_not_inherit_process_settings() {
         world.programs().into_iter().find(|found| *found != pid(&first))
     })
     .await;
-    world.sleepers(1).await;
-    check(again);
+    world.wait_for_sleepers(1).await;
+    assert_default_settings(again);
 }

@@ -10,8 +10,8 @@ use crate::world::{GRACE, World, fence, pid};
 fn limit(pid: u32, name: &str) -> (String, String) {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).unwrap();
     let line = limits.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    let mut words = line.split_whitespace().map(str::to_owned);
-    (words.next().unwrap(), words.next().unwrap())
+    let mut fields = line.split_whitespace().map(str::to_owned);
+    (fields.next().unwrap(), fields.next().unwrap())
 }
 
 const NAMES: [&str; 3] = ["Max open files", "Max core file size", "Max processes"];
@@ -26,7 +26,7 @@ async fn limits_apply_to_service_but_not_keeper() {
     launch.manner.limits =
         Limits { open_files: Some(300), core_bytes: Some(0), processes: Some(5000), ..Limits::default() };
     let now = world.client.start(&launch).await.unwrap();
-    assert_eq!(world.file("born").await, "300\n", "must apply from the start");
+    assert_eq!(world.wait_for_file("born").await, "300\n", "must apply from the start");
     let wanted = ["300", "0", "5000"].map(|value| (value.to_owned(), value.to_owned()));
     assert_eq!(NAMES.map(|name| limit(pid(&now), name)), wanted);
     assert_eq!(NAMES.map(|name| limit(world.keeper(), name)), before);

@@ -21,13 +21,13 @@ pub(crate) fn logged_bytes(world: &World) -> u64 {
 }
 
 #[tokio::test]
-async fn a_hundred_megabytes_are_cut_to_the_limit() {
+async fn large_output_is_trimmed_to_log_limit() {
     let world = World::new();
     let body = "dd if=/dev/zero bs=1000000 count=100 2>/dev/null | tr '\\0' 'x'\necho\necho the end\nexit 7";
     let serve = world.script("serve", body);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
-    assert!(matches!(ended.process, Process::Exited { exit: Exit::Code(7), .. }), "{ended:?}");
+    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(7), .. }), "{exited:?}");
     let bytes = logged_bytes(&world);
     assert!(bytes <= LOG_LIMIT_BYTES, "{bytes} bytes are left");
     assert_eq!(world.client.tail(fence(5), false, 100).await.unwrap(), "the end\n");
@@ -62,7 +62,7 @@ async fn trimming_continues_after_keeper_restart() {
 }
 
 #[tokio::test]
-async fn a_log_that_is_renamed_or_removed_keeps_its_limit() {
+async fn renamed_or_deleted_log_is_still_trimmed() {
     for change in ["mv \"$log\" \"$log.1\"", "rm \"$log\""] {
         let world = World::new();
         let done = world.dir().join("done");

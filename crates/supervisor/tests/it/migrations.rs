@@ -8,10 +8,10 @@ use ports::{
 };
 use rustix::process::Signal;
 
-use crate::world::{GRACE, World, fence, is_alive, kill, until, until_gone};
+use crate::world::{GRACE, World, fence, is_alive, kill, until, wait_until_gone};
 
 /// A script that logs its start to a file, and then runs `then`.
-fn counting(world: &World, then: &str) -> std::path::PathBuf {
+fn counting_script(world: &World, then: &str) -> std::path::PathBuf {
     world.script("migrate", &format!("echo start >> starts\n{then}"))
 }
 
@@ -26,7 +26,7 @@ fn running(now: &Observation) -> u32 {
     }
 }
 
-fn ended(now: &Observation) -> Option<&Exit> {
+fn migration_exit(now: &Observation) -> Option<&Exit> {
     match &now.migration {
         Some((_, MigrationRun::Ended { exit, .. })) => Some(exit),
         _ => None,
@@ -36,15 +36,15 @@ fn ended(now: &Observation) -> Option<&Exit> {
 #[tokio::test]
 async fn unobserved_migration_is_unknown_and_not_rerun() {
     let world = World::new();
-    let launch = world.launch(5, "a", &counting(&world, "exec sleep 1000"));
+    let launch = world.launch(5, "a", &counting_script(&world, "exec sleep 1000"));
     let pid = running(&world.client.migrate(&launch).await.unwrap());
-    world.file("starts").await;
+    world.wait_for_file("starts").await;
     world.kill_keeper(Signal::KILL).await;
     kill(pid, Signal::KILL);
-    until_gone(pid).await;
+    wait_until_gone(pid).await;
     for _ in 0..2 {
         let now = world.client.migrate(&launch).await.unwrap();
-        assert_eq!(ended(&now), Some(&Exit::Unknown));
+        assert_eq!(migration_exit(&now), Some(&Exit::Unknown));
     }
     assert_eq!(starts(&world), 1);
 }
@@ -52,14 +52,14 @@ async fn unobserved_migration_is_unknown_and_not_rerun() {
 #[tokio::test]
 async fn adopted_migration_has_unknown_exit() {
     let world = World::new();
-    let launch = world.launch(5, "a", &counting(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
+    let launch = world.launch(5, "a", &counting_script(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
     let pid = running(&world.client.migrate(&launch).await.unwrap());
     world.kill_keeper(Signal::KILL).await;
     let adopted = world.client.migrate(&launch).await.unwrap();
     assert_eq!(running(&adopted), pid);
     fs::write(world.root().join("go"), "").unwrap();
-    let now = world.observation("the end of the migration", |now| ended(now).is_some()).await;
-    assert_eq!(ended(&now), Some(&Exit::Unknown));
+    let now = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+    assert_eq!(migration_exit(&now), Some(&Exit::Unknown));
     assert!(!is_alive(pid));
     assert_eq!(starts(&world), 1);
 }
@@ -67,10 +67,10 @@ async fn adopted_migration_has_unknown_exit() {
 #[tokio::test]
 async fn migration_result_survives_keeper_restart() {
     let world = World::new();
-    let launch = world.launch(5, "a", &counting(&world, "echo done\nexit 3"));
+    let launch = world.launch(5, "a", &counting_script(&world, "echo done\nexit 3"));
     world.client.migrate(&launch).await.unwrap();
-    let first = world.observation("the end of the migration", |now| ended(now).is_some()).await;
-    assert_eq!(ended(&first), Some(&Exit::Code(3)));
+    let first = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+    assert_eq!(migration_exit(&first), Some(&Exit::Code(3)));
     world.kill_keeper(Signal::KILL).await;
     let again = world.client.migrate(&launch).await.unwrap();
     assert_eq!(again.migration, first.migration);
@@ -81,10 +81,10 @@ async fn migration_result_survives_keeper_restart() {
 #[tokio::test]
 async fn migration_record_contains_no_secrets() {
     let world = World::new();
-    let mut launch = world.launch(5, "a", &counting(&world, "exit 0"));
+    let mut launch = world.launch(5, "a", &counting_script(&world, "exit 0"));
     launch.environment.insert("TOKEN".to_owned(), "geheim".to_owned());
     world.client.migrate(&launch).await.unwrap();
-    world.observation("the end of the migration", |now| ended(now).is_some()).await;
+    world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
     let record = fs::read_to_string(world.dir().join("record")).unwrap();
     assert!(record.contains("\"release\":\"a\"") && !record.contains("geheim"), "{record}");
 }
@@ -109,9 +109,9 @@ async fn keeper_crash_never_causes_a_second_start() {
             tokio::join!(world.client.migrate(&launch), world.client.start(&service), crash);
         migrated.unwrap();
         started.unwrap();
-        until_gone(keeper).await;
-        let now = world.observation("the end of the migration", |now| ended(now).is_some()).await;
-        assert!(matches!(ended(&now), Some(Exit::Code(0) | Exit::Unknown)), "{now:?}");
+        wait_until_gone(keeper).await;
+        let now = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+        assert!(matches!(migration_exit(&now), Some(Exit::Code(0) | Exit::Unknown)), "{now:?}");
         let text = fs::read_to_string(world.root().join("starts")).unwrap_or_default();
         let starts = text.lines().filter(|line| **line == round.to_string()).count();
         assert!(starts <= 1, "round {round}: it was started {starts} times");

@@ -14,8 +14,8 @@ use crate::{
 
 /// Waits for the service to exit, and returns its exit status and note.
 async fn wait_for_exit(world: &World) -> (Exit, Option<String>) {
-    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
-    let Process::Exited { exit, note, .. } = ended.process else { unreachable!("it was waited for") };
+    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let Process::Exited { exit, note, .. } = exited.process else { unreachable!("the process has exited") };
     (exit, note)
 }
 
@@ -26,7 +26,7 @@ async fn daemonizing_service_gets_foreground_hint() {
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let message = "it left 2 processes behind: bin/serve must stay in the foreground";
     assert_eq!(wait_for_exit(&world).await, (Exit::Code(0), Some(message.to_owned())));
-    assert_eq!(world.programs(), [] as [u32; 0], "nothing of it is left");
+    assert_eq!(world.programs(), [] as [u32; 0], "no processes should remain");
 }
 
 #[tokio::test]
@@ -52,12 +52,12 @@ async fn restart_failure_is_reported() {
     fs::remove_file(&serve).unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     let tried = world
-        .process("a start that fails", |process| {
+        .wait_for_process("a start that fails", |process| {
             matches!(process, Process::Exited { restarts: 1.., note: Some(_), .. })
         })
         .await;
     let Process::Exited { note: Some(note), exit, .. } = tried.process else {
-        unreachable!("it was waited for")
+        unreachable!("the process has exited")
     };
     let message = format!("it could not be started again: {}: No such file", serve.display());
     assert!(note.starts_with(&message) && exit == Exit::Code(3), "{exit:?}; {note}");

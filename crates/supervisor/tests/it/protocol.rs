@@ -33,7 +33,7 @@ async fn unknown_client_version_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_keeper_of_an_unknown_version_is_a_permanent_fault() {
+async fn unknown_keeper_version_is_a_permanent_fault() {
     let world = World::new();
     fs::create_dir(world.dir()).unwrap();
     let listener = UnixListener::bind(world.dir().join("keeper.sock")).unwrap();
@@ -136,7 +136,7 @@ async fn old_keeper_rejects_exec_options_until_replaced() {
     let old = old_keeper(&world, false);
     let started = client.start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "retire"]);
-    assert_eq!(world.file("files").await, "100\n");
+    assert_eq!(world.wait_for_file("files").await, "100\n");
     world.client.stop(fence(5), world::GRACE).await.unwrap();
     assert!(pid(&started) != 0);
     world.client.retire().await.unwrap();
@@ -165,7 +165,7 @@ async fn damaged_record_error_names_the_file() {
 }
 
 #[tokio::test]
-async fn a_directory_has_one_keeper() {
+async fn only_one_keeper_runs_per_directory() {
     let world = World::new();
     let clients = (0..4).map(|_| world::client(world.root()));
     let requests: Vec<_> = clients.map(|client| tokio::spawn(async move { client.observe().await })).collect();

@@ -79,7 +79,7 @@ fn send_notification(world: &World, n: u32, text: &str) {
 }
 
 async fn address(world: &World) -> String {
-    world.file("address").await.trim().to_owned()
+    world.wait_for_file("address").await.trim().to_owned()
 }
 
 /// Whether the process is ready, and its status.
@@ -90,8 +90,8 @@ fn notify_state(now: &Observation) -> (bool, Option<&str>) {
     }
 }
 
-async fn until_notified(world: &World, wanted: (bool, Option<&str>)) -> Observation {
-    world.observation(&format!("{wanted:?}"), |now| notify_state(now) == wanted).await
+async fn wait_for_notify_state(world: &World, wanted: (bool, Option<&str>)) -> Observation {
+    world.wait_for_observation(&format!("{wanted:?}"), |now| notify_state(now) == wanted).await
 }
 
 #[tokio::test]
@@ -100,11 +100,11 @@ async fn readiness_follows_ready_and_stopping() {
     let now = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     assert_eq!(notify_state(&now), (false, None));
     send_notification(&world, 0, "STATUS=reading 3 files\nFDSTORE=1");
-    until_notified(&world, (false, Some("reading 3 files"))).await;
+    wait_for_notify_state(&world, (false, Some("reading 3 files"))).await;
     send_notification(&world, 1, "READY=1\nSTATUS=");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
     send_notification(&world, 2, "STOPPING=1\nSTATUS=bye");
-    until_notified(&world, (false, Some("bye"))).await;
+    wait_for_notify_state(&world, (false, Some("bye"))).await;
 }
 
 #[tokio::test]
@@ -119,17 +119,17 @@ async fn path_socket_is_used_when_folder_exists() {
     // Any account may send; the keeper checks the sender afterwards.
     assert_eq!(fs::metadata(&address).unwrap().permissions().mode() & 0o777, 0o666);
     send_notification(&world, 0, "STATUS=warm");
-    until_notified(&world, (false, Some("warm"))).await;
+    wait_for_notify_state(&world, (false, Some("warm"))).await;
     // The next keeper binds the same path, whether or not the previous one removed the file.
     for (n, signal, message, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
     {
         world.kill_keeper(signal).await;
         world.client.observe().await.unwrap();
         send_notification(&world, n, message);
-        until_notified(&world, (ready, Some("warm"))).await;
+        wait_for_notify_state(&world, (ready, Some("warm"))).await;
     }
     world.client.shut_down(GRACE).await.unwrap();
-    until("the keeper to go", || world.keepers().is_empty().then_some(())).await;
+    until("the keeper to exit", || world.keepers().is_empty().then_some(())).await;
     assert!(sockets().is_empty(), "{:?}", sockets());
 }
 
@@ -138,7 +138,7 @@ async fn detached_descendant_may_notify() {
     let world = World::new();
     world.client.start(&notifier(&world, 5, "sleep 1000 & setsid")).await.unwrap();
     send_notification(&world, 0, "READY=1");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
 }
 
 #[tokio::test]
@@ -156,11 +156,11 @@ async fn unrelated_processes_and_migrations_are_ignored() {
     migrate.environment.insert("NOTIFY_SOCKET".to_owned(), address);
     migrate.environment.insert(NOTIFIER_DIR.to_owned(), subdir.display().to_string());
     world.client.migrate(&migrate).await.unwrap();
-    world.file("migration/address").await;
+    world.wait_for_file("migration/address").await;
     // Messages are handled in order, so the status below shows that the earlier ones were processed.
     world.client.stop_migration(fence(5), GRACE).await.unwrap();
     send_notification(&world, 0, "STATUS=on its way");
-    until_notified(&world, (false, Some("on its way"))).await;
+    wait_for_notify_state(&world, (false, Some("on its way"))).await;
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn notify_state_and_socket_survive_keeper_restart() {
     world.kill_keeper(Signal::KILL).await;
     assert_eq!(notify_state(&world.client.observe().await.unwrap()), (false, None));
     send_notification(&world, 0, "READY=1");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
     world.kill_keeper(Signal::KILL).await;
     let now = world.client.observe().await.unwrap();
     assert_eq!((notify_state(&now), pid(&now)), ((true, None), pid(&first)));
@@ -183,14 +183,14 @@ async fn restart_resets_readiness() {
     let first = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     send_notification(&world, 0, "READY=1");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
     fs::remove_file(world.root().join("say-0")).unwrap();
     kill(pid(&first), Signal::KILL);
     let again =
-        world.process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. })).await;
+        world.wait_for_process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. })).await;
     assert_eq!(notify_state(&again), (false, None));
     send_notification(&world, 0, "READY=1");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
 }
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn socket_name_changes_with_each_start() {
     world.client.start(&notifier(&world, 6, "exec")).await.unwrap();
     assert_ne!(address(&world).await, taken, "the name must not be reused");
     send_notification(&world, 0, "READY=1");
-    until_notified(&world, (true, None)).await;
+    wait_for_notify_state(&world, (true, None)).await;
 }
 
 fn unheard(now: &Observation) -> bool {
@@ -257,10 +257,10 @@ async fn pending_notification_is_saved_on_sigterm() {
         // Suspend the keeper, so that it sees the message and SIGTERM at the same time.
         kill(keeper, Signal::STOP);
         send_notification(&world, 0, "READY=1");
-        world.file("said-0").await;
+        world.wait_for_file("said-0").await;
         kill(keeper, Signal::TERM);
         kill(keeper, Signal::CONT);
-        world::until_gone(keeper).await;
+        world::wait_until_gone(keeper).await;
         let now = world.client.observe().await.unwrap();
         assert!(notify_state(&now).0 && !unheard(&now), "{now:?}");
     }
@@ -290,7 +290,7 @@ async fn notification_is_read_before_sender_is_reaped() {
         fs::write(subdir.join("go"), "").unwrap();
         until("the orphan to notify and exit", || has_zombie_child(keeper).then_some(())).await;
         kill(keeper, Signal::CONT);
-        until_notified(&world, (true, None)).await;
+        wait_for_notify_state(&world, (true, None)).await;
         world.client.stop(fence(revision), GRACE).await.unwrap();
     }
 }
@@ -311,5 +311,5 @@ async fn service_without_notify_is_ready_immediately() {
     let serve = world.script("serve", "echo \"${NOTIFY_SOCKET-none}\" > socket; exec sleep 1000");
     let now = world.client.start(&world::launch(world.root(), 5, "a", &serve)).await.unwrap();
     assert_eq!(notify_state(&now), (true, None));
-    assert_eq!(world.file("socket").await, "none\n");
+    assert_eq!(world.wait_for_file("socket").await, "none\n");
 }

@@ -59,7 +59,7 @@ async fn upgraded_keeper_takes_over_at_next_start() {
     assert_eq!(pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap()), serving);
     let refused = client.start(&world.launch(6, "b", &serve)).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");
-    assert_eq!(world.keeper(), old, "it runs a service");
+    assert_eq!(world.keeper(), old, "busy keeper should not be replaced");
 
     client.stop(fence(6), GRACE).await.unwrap();
     client.start(&world.launch(6, "b", &serve)).await.unwrap();

@@ -12,24 +12,24 @@ use supervisor::responder::{self, ResponderClient};
 use self::fixture::{Fixture, eventually};
 
 const OK: Option<u16> = Some(200);
-const OUT: Option<u16> = Some(503);
+const UNAVAILABLE: Option<u16> = Some(503);
 
 #[tokio::test]
-async fn a_target_passes_only_while_it_is_admitted_and_healthy() {
+async fn target_passes_only_while_it_is_admitted_and_healthy() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
     let [one, two] = fixture.targets();
     client.join(&one).await.unwrap();
-    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await, fixture.check_once(None).await], [OK, OUT, OK]);
+    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await, fixture.check_once(None).await], [OK, UNAVAILABLE, OK]);
     client.join(&two).await.unwrap();
     fixture.set_healthy(&two, false);
-    eventually("the host as a whole fails", async || fixture.check_once(None).await == OUT).await;
+    eventually("the host as a whole fails", async || fixture.check_once(None).await == UNAVAILABLE).await;
     assert_eq!(fixture.check_once(Some(&one)).await, OK);
     client.probed(one.address.port(), Some("the probe fails".into())).await;
-    assert_eq!(fixture.check_once(Some(&one)).await, OUT);
+    assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
     eventually("the agent's verdict expires", async || fixture.check_once(Some(&one)).await == OK).await;
     client.leave(&one).await.unwrap();
-    assert_eq!(fixture.check_once(Some(&one)).await, OUT);
+    assert_eq!(fixture.check_once(Some(&one)).await, UNAVAILABLE);
 }
 
 #[tokio::test]
@@ -45,15 +45,15 @@ async fn responder_restart_keeps_admissions_and_drains() {
         }
         let killed = fixture.pid().await;
         rustix::process::kill_process(killed, rustix::process::Signal::KILL).unwrap();
-        eventually("it answers again", async || fixture.check_once(Some(&one)).await == OK && fixture.pid().await != killed)
+        eventually("the responder restarts", async || fixture.check_once(Some(&one)).await == OK && fixture.pid().await != killed)
             .await;
-        assert_eq!(fixture.check_once(Some(&two)).await, OUT);
+        assert_eq!(fixture.check_once(Some(&two)).await, UNAVAILABLE);
     };
     tokio::select! { () = client.keep_running() => (), () = async { test(false).await; test(true).await } => () }
 }
 
 #[tokio::test]
-async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
+async fn upgrade_keeps_serving_checks_and_preserves_state() {
     let mut fixture = Fixture::new().await;
     let [one, _] = fixture.targets();
     let _checker = fixture.checker([127, 0, 0, 1], true);
@@ -79,7 +79,7 @@ async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
 }
 
 #[tokio::test]
-async fn a_call_that_reaches_a_closing_socket_is_sent_again() {
+async fn call_is_retried_if_socket_closes() {
     let fixture = Fixture::new().await;
     let client = fixture.client();
     let [one, _] = fixture.targets();
@@ -109,11 +109,11 @@ async fn responder_changes_port_and_exits_when_retired() {
     assert_eq!(fixture.check_once(Some(&one)).await, OK);
     assert!(std::net::TcpStream::connect(old).is_err());
     responder::retire(&fixture.options.dir);
-    eventually("it ends", async || fixture.check_once(None).await.is_none()).await;
+    eventually("the responder exits", async || fixture.check_once(None).await.is_none()).await;
 }
 
 #[tokio::test]
-async fn a_port_that_is_taken_is_named() {
+async fn port_conflict_is_reported() {
     let fixture = Fixture::new().await;
     let _taken = std::net::TcpListener::bind(fixture.options.settings.listen).unwrap();
     let message = Chain(&fixture.client().start().await.unwrap_err()).to_string();
@@ -181,7 +181,7 @@ async fn checks_without_target_allow_only_whole_host_drain() {
 }
 
 #[tokio::test]
-async fn a_port_that_the_balancer_lacks_is_named() {
+async fn port_not_checked_by_balancer_is_reported() {
     let mut fixture = Fixture::new().await;
     let _checker = fixture.checker([127, 0, 0, 1], true);
     let client = fixture.client();
@@ -191,7 +191,7 @@ async fn a_port_that_the_balancer_lacks_is_named() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_delays_a_drain_only_until_its_limit() {
+async fn drain_times_out_with_idle_connection() {
     let mut fixture = Fixture::new().await;
     fixture.options.drain = Duration::from_millis(300);
     let _checker = fixture.checker([127, 0, 0, 1], true);
@@ -204,7 +204,7 @@ async fn an_idle_connection_delays_a_drain_only_until_its_limit() {
 }
 
 #[tokio::test]
-async fn a_new_probe_applies_only_to_targets_that_join_with_it() {
+async fn new_probe_applies_only_to_targets_that_join_with_it() {
     let mut fixture = Fixture::new().await;
     let [one, two] = fixture.targets();
     fixture.client().join(&one).await.unwrap();
@@ -212,7 +212,7 @@ async fn a_new_probe_applies_only_to_targets_that_join_with_it() {
     *status = 204;
     fixture.client().join(&two).await.unwrap();
     fixture.client().probed(one.address.port(), Some("the probe fails".into())).await;
-    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await], [OK, OUT]);
+    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await], [OK, UNAVAILABLE]);
 }
 
 #[tokio::test]
@@ -226,7 +226,7 @@ async fn former_port_is_drained_before_stop() {
     let client = fixture.client();
     assert_ne!(client.health(&new).await.unwrap(), TargetHealth::Absent);
     client.leave(&new).await.unwrap();
-    eventually("it drains", async || client.health(&new).await.unwrap() == TargetHealth::Draining).await;
+    eventually("the target is draining", async || client.health(&new).await.unwrap() == TargetHealth::Draining).await;
     drop(request);
     eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent).await;
 }

@@ -13,7 +13,7 @@ use ports::{
 };
 use rustix::process::Signal;
 
-use crate::world::{self, GRACE, World, fence, pid, until, until_gone};
+use crate::world::{self, GRACE, World, fence, pid, until, wait_until_gone};
 
 /// A loopback address that only this process uses, with a port for each test.
 fn address(port: u16) -> SocketAddr {
@@ -31,7 +31,7 @@ fn launch(world: &World, revision: u64, socket: Option<SocketAddr>) -> Launch {
 
 /// The target of the running service's file descriptor 3.
 async fn socket(world: &World) -> PathBuf {
-    fs::read_link(format!("/proc/{}/fd/3", world.sleepers(1).await[0])).unwrap()
+    fs::read_link(format!("/proc/{}/fd/3", world.wait_for_sleepers(1).await[0])).unwrap()
 }
 
 #[tokio::test]
@@ -39,15 +39,15 @@ async fn socket_survives_restarts_and_closes_when_unused() {
     let world = World::new();
     let address = address(7301);
     let first = pid(&world.client.start(&launch(&world, 5, Some(address))).await.unwrap());
-    assert_eq!(world.file("got").await, format!("1 {first} /dev/null\n"));
+    assert_eq!(world.wait_for_file("got").await, format!("1 {first} /dev/null\n"));
     let held = socket(&world).await;
     world.client.keep_running(fence(5), true).await.unwrap();
     world::kill(first, Signal::KILL);
-    until_gone(first).await;
+    wait_until_gone(first).await;
     assert_eq!(socket(&world).await, held);
 
     world.client.stop(fence(6), GRACE).await.unwrap();
-    TcpStream::connect(address).expect("a client waits");
+    TcpStream::connect(address).expect("connection should be queued");
     world.client.start(&launch(&world, 6, Some(address))).await.unwrap();
     assert_eq!(socket(&world).await, held);
 
@@ -67,9 +67,9 @@ async fn port_conflict_is_a_fault_and_new_keeper_rebinds() {
     until("the other listener to close", || TcpStream::connect(address).err()).await;
 
     world.client.start(&launch(&world, 5, Some(address))).await.unwrap();
-    world.sleepers(1).await;
+    world.wait_for_sleepers(1).await;
     world.kill_keeper(Signal::KILL).await;
-    TcpStream::connect(address).expect("the service has its own copy");
+    TcpStream::connect(address).expect("service should keep the socket open");
     for (revision, socket) in [(6, Some(address)), (7, None)] {
         world.client.stop(fence(revision), GRACE).await.unwrap();
         world.client.start(&launch(&world, revision, socket)).await.unwrap();

@@ -5,7 +5,7 @@ use std::fs;
 use ports::Supervisor;
 use rustix::process::Signal;
 
-use crate::world::{World, kill, pid, until, until_gone};
+use crate::world::{World, kill, pid, until, wait_until_gone};
 
 #[tokio::test]
 async fn old_keeper_does_not_remove_new_keepers_socket() {
@@ -18,11 +18,11 @@ async fn old_keeper_does_not_remove_new_keepers_socket() {
     let now = world.client.observe().await.unwrap();
     assert_eq!(now.fence, None);
     kill(old, Signal::TERM);
-    until_gone(old).await;
+    wait_until_gone(old).await;
     let new = world.keeper();
     assert_ne!(new, old);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    assert_eq!(world.keeper(), new, "it is still reached");
+    assert_eq!(world.keeper(), new, "new keeper should remain reachable");
 }
 
 #[tokio::test]

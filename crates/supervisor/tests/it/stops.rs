@@ -18,10 +18,10 @@ async fn stop_sends_sigterm_first() {
     let world = World::new();
     let serve = world.script("serve", &format!("trap 'echo heard; exit 0' TERM\n{WAIT}"));
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.file("up").await;
+    world.wait_for_file("up").await;
     let before = Instant::now();
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert!(before.elapsed() < GRACE / 2, "it waited for the grace to end");
+    assert!(before.elapsed() < GRACE / 2, "stop waited for the grace period");
     // The shell may complain first that its child was terminated.
     let tail = world.client.tail(fence(5), false, 100).await.unwrap();
     assert!(tail.ends_with("heard\n"), "{tail}");
@@ -32,7 +32,7 @@ async fn stop_sends_sigkill_after_grace_period() {
     let world = World::new();
     let serve = world.script("serve", "trap '' TERM\necho up > up\nwhile :; do sleep 0.01; done");
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.file("up").await;
+    world.wait_for_file("up").await;
     let grace = Duration::from_millis(300);
     let before = Instant::now();
     let stopped = world.client.stop(fence(5), grace).await.unwrap();
@@ -43,11 +43,11 @@ async fn stop_sends_sigkill_after_grace_period() {
 }
 
 #[tokio::test]
-async fn a_second_stop_may_shorten_the_first() {
+async fn second_stop_can_shorten_grace_period() {
     let world = World::new();
     let serve = world.script("serve", "trap '' TERM\necho up > up\nwhile :; do sleep 0.01; done");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.file("up").await;
+    world.wait_for_file("up").await;
     let client = world.client.clone();
     let slow_stop = tokio::spawn(async move { client.stop(fence(5), Duration::from_secs(3600)).await });
     world.client.stop(fence(5), Duration::from_millis(10)).await.unwrap();
@@ -61,7 +61,7 @@ async fn stop_kills_detached_descendants() {
     let body = "setsid sleep 1000 &\n(sleep 1001 &)\n(setsid sh -c 'sleep 1002 & sleep 1003' &)\nwait";
     let serve = world.script("serve", body);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    world.sleepers(4).await;
+    world.wait_for_sleepers(4).await;
     world.client.stop(fence(5), Duration::from_millis(500)).await.unwrap();
     assert_eq!(world.programs(), [] as [u32; 0]);
 }
@@ -71,8 +71,8 @@ async fn leftovers_are_killed_before_exit_is_reported() {
     let world = World::new();
     let serve = world.script("serve", "setsid sleep 1000 &\nsleep 1001 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let ended = world.process("the exit", |process| matches!(process, Process::Exited { .. })).await;
-    assert!(matches!(ended.process, Process::Exited { exit: Exit::Code(3), .. }), "{ended:?}");
+    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
     assert_eq!(world.programs(), [] as [u32; 0]);
 }
 
@@ -86,11 +86,11 @@ async fn stopping_migration_spares_service_and_orphans() {
     let mut launch = world.launch(5, "b", &migrate);
     launch.environment.insert("DEPLOYINATOR_FENCE".to_owned(), "1.5".to_owned());
     world.client.migrate(&launch).await.unwrap();
-    world.sleepers(4).await;
+    world.wait_for_sleepers(4).await;
     let stopped = world.client.stop_migration(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, service.process);
     assert!(matches!(stopped.migration, Some((_, MigrationRun::Ended { exit: Exit::Signal(15), .. }))));
-    let left = world.sleepers(2).await;
+    let left = world.wait_for_sleepers(2).await;
     assert!(left.contains(&pid(&service)));
     world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(world.programs(), [] as [u32; 0]);
@@ -114,12 +114,12 @@ async fn stop_uses_configured_signal() {
         let mut launch = world.launch(5, "a", &world.script("serve", &body));
         launch.manner.stop_signal = signal;
         world.client.start(&launch).await.unwrap();
-        world.file("up").await;
+        world.wait_for_file("up").await;
         // The stop signal survives a keeper restart.
         world.kill_keeper(rustix::process::Signal::KILL).await;
         let before = Instant::now();
         world.client.stop(fence(5), GRACE).await.unwrap();
-        assert!(before.elapsed() < GRACE / 2, "{name}: it waited for the grace to end");
+        assert!(before.elapsed() < GRACE / 2, "{name}: stop waited for the grace period");
         let tail = world.client.tail(fence(5), false, 100).await.unwrap();
         assert!(tail.ends_with("heard\n"), "{name}: {tail}");
     }
@@ -141,15 +141,15 @@ while kill -0 $worker 2>/dev/null; do wait $worker; done";
     let mut launch = world.launch(5, "a", &world.script("serve", master));
     launch.manner.kill_mode = KillMode::Mixed;
     world.client.start(&launch).await.unwrap();
-    world.file("up").await;
+    world.wait_for_file("up").await;
     // The record stays at version 1, so that an older keeper can load it.
     let record = std::fs::read_to_string(world.dir().join("record")).unwrap();
     assert!(record.starts_with("deployinator-keeper 1 "), "{record}");
     // The kill mode survives a keeper restart.
     world.kill_keeper(rustix::process::Signal::KILL).await;
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert_eq!(world.file("told").await, "master\n");
-    assert_eq!(world.file("job").await, "done\n");
+    assert_eq!(world.wait_for_file("told").await, "master\n");
+    assert_eq!(world.wait_for_file("job").await, "done\n");
 }
 
 #[tokio::test]
@@ -159,11 +159,11 @@ async fn mixed_mode_signals_workers_after_main_exits() {
     let mut launch = world.launch(5, "a", &world.script("serve", "./worker & wait"));
     launch.manner.kill_mode = KillMode::Mixed;
     world.client.start(&launch).await.unwrap();
-    world.file("up").await;
+    world.wait_for_file("up").await;
     let before = Instant::now();
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert!(before.elapsed() < GRACE / 2, "it waited for the grace to end");
-    assert_eq!(world.file("heard").await, "heard\n");
+    assert!(before.elapsed() < GRACE / 2, "stop waited for the grace period");
+    assert_eq!(world.wait_for_file("heard").await, "heard\n");
 }
 
 #[tokio::test]

@@ -71,12 +71,12 @@ impl World {
     }
 
     /// Waits until the service's state satisfies `wanted`.
-    pub(crate) async fn process(&self, what: &str, wanted: impl Fn(&Process) -> bool) -> Observation {
-        self.observation(what, |now| wanted(&now.process)).await
+    pub(crate) async fn wait_for_process(&self, what: &str, wanted: impl Fn(&Process) -> bool) -> Observation {
+        self.wait_for_observation(what, |now| wanted(&now.process)).await
     }
 
     /// Waits until the observation satisfies `wanted`.
-    pub(crate) async fn observation(&self, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
+    pub(crate) async fn wait_for_observation(&self, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
         let mut now = self.client.observe().await.unwrap();
         let wait = async {
             while !wanted(&now) {
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Waits until a program has written this file, and reads it.
-    pub(crate) async fn file(&self, name: &str) -> String {
+    pub(crate) async fn wait_for_file(&self, name: &str) -> String {
         let path = self.root().join(name);
         until(&format!("{} to be written", path.display()), || {
             fs::read_to_string(&path).ok().filter(|text| text.ends_with('\n'))
@@ -113,7 +113,7 @@ impl World {
     pub(crate) async fn kill_keeper(&self, signal: Signal) {
         let keeper = self.keeper();
         kill(keeper, signal);
-        until_gone(keeper).await;
+        wait_until_gone(keeper).await;
     }
 
     /// The pids of all service and migration processes of this fixture.
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts have finished the setup.
-    pub(crate) async fn sleepers(&self, count: usize) -> Vec<u32> {
+    pub(crate) async fn wait_for_sleepers(&self, count: usize) -> Vec<u32> {
         let asleep =
             |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
         until(&format!("{count} sleepers"), || {
@@ -218,7 +218,7 @@ pub(crate) async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -
     }
 }
 
-pub(crate) async fn until_gone(pid: u32) {
+pub(crate) async fn wait_until_gone(pid: u32) {
     until(&format!("process {pid} to be gone"), || (!is_alive(pid)).then_some(())).await;
 }
 

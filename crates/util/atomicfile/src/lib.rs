@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_leaves_no_temporary_file() {
+    fn failure_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("directory");
         fs::create_dir(&path).unwrap();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_at_the_temporary_name_is_not_followed() {
+    fn link_at_the_temporary_name_is_not_followed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("backup");
         let other = dir.path().join("other");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn other_tasks_run_while_one_blocks() {
+    async fn blocking_call_does_not_stall_other_tasks() {
         let waiting = tokio::spawn(async {
             let (done, other) = mpsc::channel();
             tokio::spawn(async move { done.send(()) });

@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    /// Fails a write below `dir` this many times. Returns its result, and the reserve's size at each attempt.
+    /// Fails a write under `dir` this many times. Returns its result, and the reserve's size at each attempt.
     fn write_failing(dir: &Path, kind: io::ErrorKind, times: usize) -> (io::Result<()>, Vec<u64>) {
         fs::create_dir_all(dir.join("services")).unwrap();
         let mut sizes = Vec::new();
@@ -182,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_reserve_fails_the_write() {
+    fn empty_reserve_fails_the_write() {
         let (result, sizes) = write_failing(filled().path(), StorageFull, usize::MAX);
         assert_eq!(result.unwrap_err().kind(), StorageFull);
         assert_eq!(sizes.last(), Some(&0));
     }
 
     #[test]
-    fn a_link_is_not_a_reserve() {
+    fn symlinked_reserve_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let other = filled();
         std::os::unix::fs::symlink(other.path().join(FOLDER), dir.path().join(FOLDER)).unwrap();

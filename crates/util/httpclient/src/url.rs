@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_origin_is_scheme_host_and_port() {
+    fn origin_is_scheme_host_and_port() {
         let same = |text| Url::parse("https://h/a").unwrap().is_same_origin(&Url::parse(text).unwrap());
         assert!(same("https://H:443/b"));
         assert!(!["http://h:443/a", "https://h:444/a", "https://g.h/a"].into_iter().any(same));

@@ -24,7 +24,7 @@ fn wall(time: &str) -> WallTime {
 }
 
 #[track_caller]
-fn check(window: &Window, now: &str, expected: &str) {
+fn assert_reading(window: &Window, now: &str, expected: &str) {
     let shown = |duration: std::time::Duration| format!("{:#}", SignedDuration::try_from(duration).unwrap());
     let found = match read(window, wall(now)) {
         WindowReading::Open { closes_in: None } => "open".to_owned(),
@@ -36,65 +36,65 @@ fn check(window: &Window, now: &str, expected: &str) {
 }
 
 #[test]
-fn a_period_includes_its_start_and_excludes_its_end() {
+fn period_includes_its_start_and_excludes_its_end() {
     let office = window("Mon-Thu 09:00-16:00;friday 9:00 - 12:00", "europe/berlin");
-    check(&office, "2026-01-05T08:59:59.999+01", "1ms until Mon 2026-01-05 09:00 Europe/Berlin");
-    check(&office, "2026-01-05T09:00+01", "open for 7h");
-    check(&office, "2026-01-09T12:00+01", "69h until Mon 2026-01-12 09:00 Europe/Berlin");
+    assert_reading(&office, "2026-01-05T08:59:59.999+01", "1ms until Mon 2026-01-05 09:00 Europe/Berlin");
+    assert_reading(&office, "2026-01-05T09:00+01", "open for 7h");
+    assert_reading(&office, "2026-01-09T12:00+01", "69h until Mon 2026-01-12 09:00 Europe/Berlin");
 }
 
 #[test]
 fn days_without_hours_are_whole_and_adjacent_periods_merge() {
-    check(&window("Sat-Mon, Wed;Fri 18:00-24:00", "UTC"), "2026-01-09T18:00Z", "open for 78h");
-    check(&window("Mon-Sun", "UTC"), "2026-01-09T18:00Z", "open");
+    assert_reading(&window("Sat-Mon, Wed;Fri 18:00-24:00", "UTC"), "2026-01-09T18:00Z", "open for 78h");
+    assert_reading(&window("Mon-Sun", "UTC"), "2026-01-09T18:00Z", "open");
 }
 
 #[test]
 fn period_past_midnight_belongs_to_the_day_on_which_it_begins() {
     let night = Window { zone: None, ..window("Sat 23:00-01:00", "") };
-    check(&night, "2026-01-10T00:30Z", "22h 30m until Sat 2026-01-10 23:00 UTC");
-    check(&night, "2026-01-11T00:30Z", "open for 30m");
+    assert_reading(&night, "2026-01-10T00:30Z", "22h 30m until Sat 2026-01-10 23:00 UTC");
+    assert_reading(&night, "2026-01-11T00:30Z", "open for 30m");
 }
 
 #[test]
-fn berlin_skips_an_hour_in_march() {
+fn window_handles_skipped_dst_hour() {
     let before = "2026-03-29T01:00+01";
-    check(&window("09:00-16:00", BERLIN), before, "7h until Sun 2026-03-29 09:00 Europe/Berlin");
-    check(&window("02:30-04:00", BERLIN), before, "1h until Sun 2026-03-29 03:00 Europe/Berlin");
-    check(&window("02:00-03:00", BERLIN), before, "24h until Mon 2026-03-30 02:00 Europe/Berlin");
-    check(&window("01:00-02:30", BERLIN), before, "open for 1h");
+    assert_reading(&window("09:00-16:00", BERLIN), before, "7h until Sun 2026-03-29 09:00 Europe/Berlin");
+    assert_reading(&window("02:30-04:00", BERLIN), before, "1h until Sun 2026-03-29 03:00 Europe/Berlin");
+    assert_reading(&window("02:00-03:00", BERLIN), before, "24h until Mon 2026-03-30 02:00 Europe/Berlin");
+    assert_reading(&window("01:00-02:30", BERLIN), before, "open for 1h");
 }
 
 #[test]
-fn berlin_repeats_an_hour_in_october() {
-    check(&window("Sun", BERLIN), "2026-10-25T00:00+02", "open for 25h");
-    check(&window("02:00-03:00", BERLIN), "2026-10-25T02:00+02", "open for 2h");
+fn window_handles_repeated_dst_hour() {
+    assert_reading(&window("Sun", BERLIN), "2026-10-25T00:00+02", "open for 25h");
+    assert_reading(&window("02:00-03:00", BERLIN), "2026-10-25T02:00+02", "open for 2h");
     let short = window("02:15-02:30", BERLIN);
-    check(&short, "2026-10-25T02:30+02", "45m until Sun 2026-10-25 02:15 Europe/Berlin");
-    check(&short, "2026-10-25T02:15+01", "open for 15m");
+    assert_reading(&short, "2026-10-25T02:30+02", "45m until Sun 2026-10-25 02:15 Europe/Berlin");
+    assert_reading(&short, "2026-10-25T02:15+01", "open for 15m");
 }
 
 #[test]
-fn lord_howe_changes_by_half_an_hour() {
+fn window_handles_half_hour_dst_shift() {
     let night = window("Sat 23:00-03:00", LORD_HOWE);
-    check(&night, "2026-04-04T23:00+11", "open for 4h 30m");
-    check(&night, "2026-10-03T23:00+10:30", "open for 3h 30m");
+    assert_reading(&night, "2026-04-04T23:00+11", "open for 4h 30m");
+    assert_reading(&night, "2026-10-03T23:00+10:30", "open for 3h 30m");
     let skipped = window("02:10-02:40", LORD_HOWE);
-    check(&skipped, "2026-10-04T01:00+10:30", "1h until Sun 2026-10-04 02:30 Australia/Lord_Howe");
+    assert_reading(&skipped, "2026-10-04T01:00+10:30", "1h until Sun 2026-10-04 02:30 Australia/Lord_Howe");
 }
 
 #[test]
-fn a_day_can_begin_without_a_midnight() {
+fn window_handles_skipped_midnight() {
     let sunday = window("Sun", "America/Sao_Paulo");
-    check(&sunday, "2018-11-03T23:00-03", "1h until Sun 2018-11-04 01:00 America/Sao_Paulo");
+    assert_reading(&sunday, "2018-11-03T23:00-03", "1h until Sun 2018-11-04 01:00 America/Sao_Paulo");
 }
 
 #[test]
 fn closed_dates_are_local_and_cover_overnight_periods() {
     let nights = closed_on("2026-12-24..2026-12-26", window("22:00-02:00", BERLIN));
-    check(&nights, "2026-12-23T23:00+01", "open for 1h");
-    check(&nights, "2026-12-24T00:00+01", "94h until Sun 2026-12-27 22:00 Europe/Berlin");
-    check(
+    assert_reading(&nights, "2026-12-23T23:00+01", "open for 1h");
+    assert_reading(&nights, "2026-12-24T00:00+01", "94h until Sun 2026-12-27 22:00 Europe/Berlin");
+    assert_reading(
         &closed_on("2028-02-29", Window::default()),
         "2028-02-29T12:00Z",
         "12h until Wed 2028-03-01 00:00 UTC",
@@ -102,27 +102,27 @@ fn closed_dates_are_local_and_cover_overnight_periods() {
 }
 
 #[test]
-fn every_second_week_keeps_its_rhythm_across_a_year_of_53_weeks() {
+fn biweekly_window_handles_53_week_year() {
     let sundays = every(2, "2026-12-14", window("Sun 23:00-01:00", "UTC"));
-    check(&sundays, "2026-12-06T23:00Z", "336h until Sun 2026-12-20 23:00 UTC");
-    check(&sundays, "2026-12-21T00:00Z", "open for 1h");
-    check(&sundays, "2026-12-21T01:00Z", "334h until Sun 2027-01-03 23:00 UTC");
-    check(&sundays, "2027-01-04T01:00Z", "334h until Sun 2027-01-17 23:00 UTC");
+    assert_reading(&sundays, "2026-12-06T23:00Z", "336h until Sun 2026-12-20 23:00 UTC");
+    assert_reading(&sundays, "2026-12-21T00:00Z", "open for 1h");
+    assert_reading(&sundays, "2026-12-21T01:00Z", "334h until Sun 2027-01-03 23:00 UTC");
+    assert_reading(&sundays, "2027-01-04T01:00Z", "334h until Sun 2027-01-17 23:00 UTC");
 }
 
 #[test]
-fn a_window_that_never_opens_is_unreadable() {
+fn window_that_never_opens_is_unreadable() {
     let never = "the window never opens in the next 3 years; correct `open`, `closed` or `starting`";
-    check(&closed_on("2026-01-01..9999-12-31", window("Mon", BERLIN)), "2026-06-01T00:00Z", never);
-    check(&every(2, "2062-01-01", Window::default()), "2026-06-01T00:00Z", never);
+    assert_reading(&closed_on("2026-01-01..9999-12-31", window("Mon", BERLIN)), "2026-06-01T00:00Z", never);
+    assert_reading(&every(2, "2062-01-01", Window::default()), "2026-06-01T00:00Z", never);
     // Daylight saving skips this hour on every day on which the window would open.
-    check(&every(52, "2026-03-29", window("Sun 02:00-03:00", BERLIN)), "2026-01-01T00:00Z", never);
+    assert_reading(&every(52, "2026-03-29", window("Sun 02:00-03:00", BERLIN)), "2026-01-01T00:00Z", never);
     assert!(matches!(read(&window("Mon", BERLIN), WallTime(u64::MAX)), WindowReading::Unreadable { .. }));
 }
 
 #[test]
-fn invalid_keys_are_named_with_their_cause() {
-    let refused = |window: Window, key, cause| {
+fn invalid_keys_are_reported_with_their_cause() {
+    let assert_invalid = |window: Window, key, cause| {
         let found = problems(&window);
         assert!(
             matches!(&found[..], [it] if it.key == key && it.text.contains(cause)),
@@ -130,28 +130,28 @@ fn invalid_keys_are_named_with_their_cause() {
         );
     };
     for zone in ["Europe/Berlim", "CEST", "+01:00", "", "localtime", "Etc/Unknown", "Europe"] {
-        refused(window("Mon", zone), "zone", "unknown time zone");
+        assert_invalid(window("Mon", zone), "zone", "unknown time zone");
     }
     for open in ["Mo-Fr", "Mon–Fri", "Mon,", "Mon Tue", "daily 09:00-10:00"] {
-        refused(window(open, BERLIN), "open", "is not a day");
+        assert_invalid(window(open, BERLIN), "open", "is not a day");
     }
     for open in ["9-17", "09:00", "09:60-11:00", "24:00-01:00", "23:00-24:01", "9:0-10:00", "0 9 * * 1"] {
-        refused(window(open, BERLIN), "open", "24-hour times");
+        assert_invalid(window(open, BERLIN), "open", "24-hour times");
     }
     for dates in ["2026-02-30", "24.12.2026", "2026-12-24T12:00", "2026-12-24.."] {
-        refused(closed_on(dates, Window::default()), "closed", "is not a date");
+        assert_invalid(closed_on(dates, Window::default()), "closed", "is not a date");
     }
-    refused(window(&["Mon"; 33].join(";"), BERLIN), "open", "more than 32");
-    refused(window(" ", BERLIN), "open", "is empty");
-    refused(window("Mon 09:00-09:00", BERLIN), "open", "never opens");
-    refused(closed_on("2026-12-21..2026-01-03", Window::default()), "closed", "ends before it begins");
-    refused(every(0, "2026-01-05", Window::default()), "every_weeks", "1 to 52");
-    refused(Window { every_weeks: Some(2), ..Window::default() }, "starting", "is required");
-    refused(Window::default(), "open", "never closes");
+    assert_invalid(window(&["Mon"; 33].join(";"), BERLIN), "open", "more than 32");
+    assert_invalid(window(" ", BERLIN), "open", "is empty");
+    assert_invalid(window("Mon 09:00-09:00", BERLIN), "open", "never opens");
+    assert_invalid(closed_on("2026-12-21..2026-01-03", Window::default()), "closed", "ends before it begins");
+    assert_invalid(every(0, "2026-01-05", Window::default()), "every_weeks", "1 to 52");
+    assert_invalid(Window { every_weeks: Some(2), ..Window::default() }, "starting", "is required");
+    assert_invalid(Window::default(), "open", "never closes");
 }
 
 #[test]
-fn the_week_is_described_as_it_is_evaluated() {
+fn weekly_hours_describes_merged_periods() {
     for (open, expected) in [
         (
             "Mon-Thu 9:00-16:00;Fri 09:00-12:30",

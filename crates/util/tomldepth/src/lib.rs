@@ -144,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn a_typo_in_a_large_file_keeps_its_explanation() {
+    fn syntax_error_in_large_file_is_reported() {
         assert_eq!(check(&("a.b = 1\n".repeat(500) + "user 'x'")), Ok(()), "the parser reports it");
         let error = check(&("a = [1]\n".repeat(500) + "user 'x'")).unwrap_err();
         assert_eq!((error.line, error.to_string().as_str()), (501, "key with no value, expected `=`"));
     }
 
     #[test]
-    fn siblings_strings_and_comments_add_nothing() {
+    fn depth_ignores_siblings_strings_and_comments() {
         let noise = "a.[{".repeat(200);
         let table = format!("[[a.b]]\nc.d = {{ e.f = [1.5, '{noise}'] }} # {noise}\n");
         assert_eq!(check(&table.repeat(200)), Ok(()));

@@ -63,15 +63,15 @@ mod tests {
 
     use super::*;
 
-    fn git(folder: &Path, words: &str) {
+    fn git(folder: &Path, args: &str) {
         let mut command = Command::new("git");
-        command.args(["-c", "user.name=a", "-c", "user.email=a@example.org"]).args(words.split(' '));
+        command.args(["-c", "user.name=a", "-c", "user.email=a@example.org"]).args(args.split(' '));
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(folder);
-        assert!(command.output().unwrap().status.success(), "git {words}");
+        assert!(command.output().unwrap().status.success(), "git {args}");
     }
 
     #[test]
-    fn the_commit_is_shortened_or_left_out() {
+    fn commit_is_shortened_or_left_out() {
         assert_eq!(text("0.3.0", Some("1a2b3c4d5e")), "0.3.0 (1a2b3c4)");
         assert_eq!([text("0.3.0", None), text("0.3.0", Some(""))], ["0.3.0", "0.3.0"]);
     }

@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_that_was_not_fully_evaluated_is_unknown() {
+    fn partially_evaluated_alarm_is_unknown() {
         let alarm: AlarmArn = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:web".parse().unwrap();
         let read = |evaluation: Option<&str>| {
             let entry = json!({ "AlarmArn": alarm.arn, "StateValue": "OK", "EvaluationState": evaluation });

@@ -90,7 +90,7 @@ mod tests {
             ("https://192.0.2.1/", "accept", false),
             ("https://ec2.example/", "accept", false),
         ] {
-            let mut request = HttpRequest::get(url).expect("a URL");
+            let mut request = HttpRequest::get(url).expect("URL should parse");
             request.headers_mut().insert(header, "1");
             assert_eq!(is_local(&request), expected, "{url}");
         }

@@ -245,7 +245,7 @@ mod tests {
 
     /// The expected names are those that botocore 1.43 resolves. Nothing is sent.
     #[tokio::test]
-    async fn services_have_their_own_rules_for_fips_and_dual_stack() {
+    async fn fips_and_dual_stack_endpoints_vary_by_service() {
         use Service::{CloudWatch, ParameterStore, SecretsManager};
         for (service, region, fips, dual_stack, host) in [
             (SecretsManager, "eu-central-1", false, false, "secretsmanager.eu-central-1.amazonaws.com"),

@@ -48,7 +48,7 @@ impl BalancerFixture {
     }
 
     fn service(&self, target: &Target) -> &Service {
-        self.services.iter().find(|service| service.address == target.address).expect("a known target")
+        self.services.iter().find(|service| service.address == target.address).expect("missing target")
     }
 }
 
@@ -84,8 +84,8 @@ impl Fixture for BalancerFixture {
 
     async fn end_request(&self, target: &Target) {
         self.service(target).release.notify_one();
-        let request = self.request.lock().await.take().expect("a pending request");
-        let answer = request.await.expect("the caller does not panic");
+        let request = self.request.lock().await.take().expect("missing pending request");
+        let answer = request.await.expect("task should not panic");
         assert!(answer.starts_with("HTTP/1.1 200"), "the request was lost: {answer:?}");
     }
 
@@ -142,7 +142,7 @@ async fn health_combines_all_target_groups() {
     let (http, _) = account.group("http", &fast_options(TargetType::Instance)).await;
     let (tls, _) = account.group("tls", &fast_options(TargetType::Ip)).await;
     let (balancer, target) = target_of(&account.session(), &[&http, &tls], &id, service.address);
-    balancer.check(&target).await.expect("both can be used");
+    balancer.check(&target).await.expect("preflight should pass");
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
     let own = |group: &GroupView| target_of(&account.session(), &[group], &id, service.address).0;
@@ -165,8 +165,8 @@ async fn service_instances_are_separate_targets() {
     let id = account.instance(first.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let group_port = 9000;
-    let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: group_port };
-    let balancer = account.session().target_groups(REGION, vec![of], first.address.port());
+    let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: group_port };
+    let balancer = account.session().target_groups(REGION, vec![target_group], first.address.port());
     let target = |n: u16| Target {
         host: id.parse().unwrap(),
         address: SocketAddr::new(first.address.ip(), first.address.port() + n),
@@ -198,7 +198,7 @@ async fn health_reports_dropped_and_stopped_targets() {
     balancer.join(&target).await.expect("join");
     wait_for_health(&balancer, &target, TargetHealth::InService).await;
     account.control.act(&id, fakeaws::Act::Stop).await.unwrap();
-    wait_for("the balancer to say that it is stopped", async || {
+    wait_for("the target to be reported as stopped", async || {
         let health = balancer.health(&target).await.expect("query health");
         matches!(health, TargetHealth::Unused { reason } if reason.contains("Target.InvalidState"))
     })
@@ -215,13 +215,13 @@ async fn session_calls_share_one_rate_limit() {
     let session = aws::Session::new(account.config());
     let (one, target) = target_of(&session, &[&group], &id, service.address);
     let (two, _) = target_of(&session, &[&group], &id, service.address);
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let mut rejected = 0;
-    while began.elapsed() < Duration::from_secs(3) {
+    while started.elapsed() < Duration::from_secs(3) {
         let both = tokio::join!(one.health(&target), two.health(&target));
         rejected += [both.0, both.1].iter().filter(|health| health.is_err()).count();
     }
-    let refilled = u64::from(aws::rate_limit::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
+    let refilled = u64::from(aws::rate_limit::CALLS_PER_SECOND) * (started.elapsed().as_secs() + 1);
     let limit = u64::from(aws::rate_limit::BURST) + refilled;
     let calls = account.calls("elasticloadbalancing:DescribeTargetHealth").await
         + account.calls("elasticloadbalancing:DescribeTargetGroups").await;
@@ -235,7 +235,7 @@ async fn api_calls_match_the_policy() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     balancer.check(&target).await.expect("check");
     balancer.join(&target).await.expect("join");
@@ -246,16 +246,16 @@ async fn api_calls_match_the_policy() {
     let poll = Duration::from_secs(60);
     let fleet = aws::Fleet { tags, address, port: 1, poll };
     ports::Inventory::list(&session.inventory(fleet)).await.expect("list");
-    account.control.put_object("releases", "web", b"/a".to_vec()).await.expect("an object");
-    let object = session.object(&"s3://releases/web".parse().expect("an address")).expect("a channel");
+    account.control.put_object("releases", "web", b"/a".to_vec()).await.expect("store the object");
+    let object = session.object(&"s3://releases/web".parse().expect("address should be valid")).expect("address should be in S3");
     ports::Channel::poll(&object, None).await.expect("poll");
     for (backend, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
-        account.control.put_object(backend, name, b"secret".to_vec()).await.expect("a secret");
-        let secret = format!("{backend}:{name}").parse().expect("an address");
+        account.control.put_object(backend, name, b"secret".to_vec()).await.expect("store the secret");
+        let secret = format!("{backend}:{name}").parse().expect("address should be valid");
         assert_eq!(session.secrets().read(&secret).await.expect("read it"), "secret");
     }
     call_scaling_group(&account, &id, &session).await;
-    let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("an ARN");
+    let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("ARN should parse");
     account.session().alarms().read(&alarm).await;
     let called: std::collections::BTreeSet<String> =
         account.control.calls().await.unwrap().into_iter().map(|count| count.action).collect();
@@ -286,21 +286,21 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
         targets.into_iter().find(|target| target.id == ip).map_or("gone".to_owned(), |target| target.state)
     };
     for service in [&dead, &other] {
-        wait_for("it to be found unhealthy", async || state(service).await == "unhealthy").await;
+        wait_for("the target to be unhealthy", async || state(service).await == "unhealthy").await;
     }
     let gone = [alive.address.ip(), dead.address.ip()].into();
     for port in [alive.address.port(), dead.address.port()] {
-        let of = Group { arn: group.arn.clone(), name: group.name.clone(), port };
-        let swept = account.session().sweep(REGION, &of, &gone).await.expect("sweep");
+        let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port };
+        let swept = account.session().sweep(REGION, &target_group, &gone).await.expect("sweep");
         assert!(swept.deregistered.iter().all(|target| *target == dead.address.to_string()), "{swept:?}");
         assert!(swept.left.iter().all(|target| *target == alive.address.to_string()), "{swept:?}");
     }
-    wait_for("the dead one to be gone", async || state(&dead).await == "gone").await;
+    wait_for("the dead target to be removed", async || state(&dead).await == "gone").await;
     assert_eq!((state(&alive).await.as_str(), state(&other).await.as_str()), ("healthy", "unhealthy"));
     // Without a listener there are no health checks, so nothing is swept.
     account.control.detach("web").await.unwrap();
-    let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
-    let swept = account.session().sweep(REGION, &of, &[other.address.ip()].into()).await.expect("sweep");
+    let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
+    let swept = account.session().sweep(REGION, &target_group, &[other.address.ip()].into()).await.expect("sweep");
     assert_eq!((swept.deregistered, swept.left), (vec![], vec![other.address.to_string()]));
 }
 

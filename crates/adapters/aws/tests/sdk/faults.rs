@@ -123,9 +123,9 @@ async fn refused_connection_is_transient() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config = account.config().into_builder().endpoint_url(format!("http://{closed}")).build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let fault = balancer.health(&target).await.expect_err("closed port");
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(fault.source.to_string().contains("refused"), "{}", Chain(&fault));
-    assert!(began.elapsed() < Duration::from_secs(10), "deadline has elapsed: in bounded time");
+    assert!(started.elapsed() < Duration::from_secs(10), "deadline has elapsed: call should fail promptly");
 }

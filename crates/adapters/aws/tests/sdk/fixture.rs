@@ -156,8 +156,8 @@ async fn answer(
 /// A loopback address that is unique within this process.
 pub(crate) fn unique_ip() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let [a, b] = u16::try_from(std::process::id() % 60_000).expect("it is small").to_be_bytes();
-    let next = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("few addresses");
+    let [a, b] = u16::try_from(std::process::id() % 60_000).expect("value should fit in u16").to_be_bytes();
+    let next = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("too many test addresses");
     Ipv4Addr::new(127, 16 + a % 100, b, next + 2)
 }
 
@@ -191,5 +191,5 @@ pub(crate) fn target_of(
     let of =
         |group: &&GroupView| Group { arn: group.arn.clone(), name: group.name.clone(), port: service.port() };
     let balancer = session.target_groups(REGION, groups.iter().map(of).collect(), service.port());
-    (balancer, Target { host: host.parse().expect("a name"), address: service })
+    (balancer, Target { host: host.parse().expect("name should be valid"), address: service })
 }

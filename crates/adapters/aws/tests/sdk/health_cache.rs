@@ -27,7 +27,7 @@ async fn cached_health(
 /// Registers 100 targets on one IP address. Only the first one responds.
 async fn register_hundred(account: &TestAccount, group: &GroupView, first: SocketAddr) -> Vec<Target> {
     let target = |offset| Target {
-        host: format!("h{offset}").parse().expect("a name"),
+        host: format!("h{offset}").parse().expect("name should be valid"),
         address: SocketAddr::new(first.ip(), first.port() - offset),
     };
     let targets: Vec<Target> = (0..100).map(target).collect();
@@ -51,7 +51,7 @@ async fn hundred_steady_hosts_share_one_call() {
     let targets = register_hundred(&account, &group, service.address).await;
     let session = account.session();
     let (balancer, first) = target_of(&session, &[&group], "h0", service.address);
-    wait_for("one to be healthy", async || {
+    wait_for("the first target to be healthy", async || {
         balancer.health(&first).await.expect("query health") == TargetHealth::InService
     })
     .await;
@@ -59,7 +59,7 @@ async fn hundred_steady_hosts_share_one_call() {
     let health_cache = session.health_cache();
     for _ in 0..5 {
         let all = join_all(targets.iter().map(|target| cached_health(&health_cache, &group, target, MAX_AGE))).await;
-        let all: Vec<TargetHealth> = all.into_iter().map(|health| health.expect("an answer")).collect();
+        let all: Vec<TargetHealth> = all.into_iter().map(|health| health.expect("missing response")).collect();
         assert_eq!((&all[0], &all[1]), (&TargetHealth::InService, &TargetHealth::Initial));
     }
     let calls = account.control.calls().await.unwrap();
@@ -84,20 +84,20 @@ async fn cached_health_matches_direct_query() {
     };
     assert_eq!(both().await, TargetHealth::Absent);
     balancer.join(&target).await.expect("join");
-    wait_for("it to be in service", async || {
+    wait_for("the target to be in service", async || {
         balancer.health(&target).await.expect("query health") == TargetHealth::InService
     })
     .await;
     assert_eq!(both().await, TargetHealth::InService);
     let shifted_zones = vec![format!("{REGION}a")];
     let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
-    account.control.put_group("web", &shifted).await.expect("evacuate its zone");
+    account.control.put_group("web", &shifted).await.expect("start a zonal shift");
     let health = both().await;
     assert_eq!(health, TargetHealth::Unused { reason: "healthy: zonal_shift_active".into() });
-    account.control.detach("web").await.expect("take the listener away");
+    account.control.detach("web").await.expect("detach the listener");
     let health = both().await;
     assert!(matches!(&health, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")));
-    let other = Target { host: "h1".parse().expect("a name"), ..target.clone() };
+    let other = Target { host: "h1".parse().expect("name should be valid"), ..target.clone() };
     let fault = cached_health(&health_cache, &group, &other, MAX_AGE).await.expect_err("not an instance id");
     assert_eq!(fault.kind, FaultKind::Permanent);
 }
@@ -115,6 +115,6 @@ async fn throttled_call_is_not_repeated_per_host() {
     }
     assert_eq!(account.calls(HEALTH).await, 1);
     account.control.clear_faults().await.unwrap();
-    wait_for("it to be asked again", async || cached_health(&health_cache, &group, &target, MAX_AGE).await.is_ok())
+    wait_for("the call to be retried", async || cached_health(&health_cache, &group, &target, MAX_AGE).await.is_ok())
         .await;
 }

@@ -23,22 +23,22 @@ async fn identity_is_read_from_metadata() {
         tags_in_metadata: true,
         ..NewInstance::default()
     };
-    let (_stage, id, metadata) = launch_instance(new).await;
-    let found = identity(Some(&metadata)).await.expect("query succeeds");
+    let (_account, id, metadata) = launch_instance(new).await;
+    let found = identity(Some(&metadata)).await.expect("call should succeed");
     assert_eq!(found.host.as_str(), id);
     assert_eq!(
         (found.region.as_deref(), found.zone.as_deref()),
         (Some("eu-central-1"), Some("eu-central-1b"))
     );
     assert_eq!(found.addresses.of(AddressKind::PrivateIpv4), Some("10.0.0.7".parse().unwrap()));
-    assert_eq!(found.addresses.of(AddressKind::PublicIpv4), None, "it has none");
+    assert_eq!(found.addresses.of(AddressKind::PublicIpv4), None, "instance should have no public address");
     assert_eq!(found.addresses.of(AddressKind::Ipv6), Some("fd00::7".parse().unwrap()));
     assert_eq!(found.tags.unwrap().get("Name").map(String::as_str), Some("web 1"));
 }
 
 #[tokio::test]
 async fn tags_are_unknown_unless_in_metadata() {
-    let (_stage, _, metadata) = launch_instance(NewInstance::default()).await;
+    let (_account, _, metadata) = launch_instance(NewInstance::default()).await;
     assert_eq!(identity(Some(&metadata)).await.expect("read identity").tags, None);
 }
 
@@ -46,7 +46,7 @@ async fn tags_are_unknown_unless_in_metadata() {
 async fn metadata_errors_suggest_a_fix() {
     let (account, _, metadata) = launch_instance(NewInstance::default()).await;
     account.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await.unwrap();
-    let error = identity(Some(&metadata)).await.expect_err("it refuses");
+    let error = identity(Some(&metadata)).await.expect_err("request should be denied");
     assert!(matches!(error, IdentityError::Refused { .. }), "{error:?}");
     assert!(error.to_string().contains("modify-instance-metadata-options"), "{error}");
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

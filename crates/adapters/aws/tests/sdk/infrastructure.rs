@@ -30,11 +30,11 @@ async fn target_without_traffic_is_unused() {
     let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     let health = async || balancer.health(&target).await.expect("query health");
-    wait_for("it to be in service", async || health().await == TargetHealth::InService).await;
+    wait_for("the target to be in service", async || health().await == TargetHealth::InService).await;
 
     let shifted_zones = vec![format!("{REGION}a")];
     let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
-    account.control.put_group("web", &shifted).await.expect("evacuate its zone");
+    account.control.put_group("web", &shifted).await.expect("start a zonal shift");
     let fault = balancer.check(&target).await.expect_err("zonal shift fails preflight");
     assert_eq!(fault.kind, FaultKind::Permanent);
     for message in [format!("{:?}", health().await), Chain(&fault).to_string()] {
@@ -43,7 +43,7 @@ async fn target_without_traffic_is_unused() {
     account.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("end the shift");
     assert_eq!(health().await, TargetHealth::InService);
 
-    account.control.detach("web").await.expect("take the listener away");
+    account.control.detach("web").await.expect("detach the listener");
     let now = health().await;
     assert!(matches!(&now, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")), "{now:?}");
 }
@@ -71,16 +71,16 @@ async fn check_reregistration(restarted: bool) {
     call.send().await.expect("register it by hand");
 
     let (balancer, target) = target_of(&account.session(), &[&group], "h1", service.address);
-    balancer.check(&target).await.expect("it can be used");
+    balancer.check(&target).await.expect("preflight should pass");
     let before = SavedState { left: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
-    wait_for("it to be gone", async || balancer.health(&target).await.expect("query") == TargetHealth::Absent)
+    wait_for("the target to be removed", async || balancer.health(&target).await.expect("query") == TargetHealth::Absent)
         .await;
     let next = || target_of(&account.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
     let balancer = if restarted { next() } else { balancer };
     balancer.join(&target).await.expect("join with the saved zone");
     let answer = client.describe_target_health().target_group_arn(&group.arn).send().await.expect("query");
-    let found = answer.target_health_descriptions()[0].target().expect("a target");
+    let found = answer.target_health_descriptions()[0].target().expect("missing target");
     assert_eq!((found.availability_zone(), found.quic_server_id()), (Some("all"), Some(quic)));
 }
 
@@ -140,16 +140,16 @@ async fn nlb_drain_outlasts_deregistration_delay() {
     let first = health().await;
     assert!(matches!(&first, TargetHealth::Unused { reason } if reason.starts_with("initial")), "{first:?}");
     balancer.check(&target).await.expect("initial target passes preflight");
-    wait_for("it to be in service", async || health().await == TargetHealth::InService).await;
+    wait_for("the target to be in service", async || health().await == TargetHealth::InService).await;
 
-    let began = Instant::now();
+    let started = Instant::now();
     assert_eq!(balancer.leave(&target).await.expect("leave"), Some(drain));
     let is_gone = async || account.control.targets("web").await.expect("targets").is_empty();
-    wait_for("its group to forget it", is_gone).await;
-    assert!(began.elapsed() < drain, "deadline has elapsed: too slow a machine to see a difference");
+    wait_for("the group to drop the target", is_gone).await;
+    assert!(started.elapsed() < drain, "deadline has elapsed: machine is too slow for this test");
     assert_eq!(health().await, TargetHealth::Draining, "it may still get connections");
     wait_for("its drain to end", async || health().await == TargetHealth::Absent).await;
-    assert!(drain <= began.elapsed(), "{:?}", began.elapsed());
+    assert!(drain <= started.elapsed(), "{:?}", started.elapsed());
 }
 
 /// A credentials provider that counts its calls.
@@ -177,9 +177,9 @@ async fn invalid_credentials_are_refreshed_once() {
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
     account.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
     for expected_calls in [1, 2, 2] {
-        let fault = balancer.health(&target).await.expect_err("its key is gone");
+        let fault = balancer.health(&target).await.expect_err("credentials should be invalid");
         assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));
         assert_eq!(counter.0.load(Ordering::Acquire), expected_calls);
     }
-    balancer.health(&target).await.expect("the new ones are good");
+    balancer.health(&target).await.expect("refreshed credentials should work");
 }

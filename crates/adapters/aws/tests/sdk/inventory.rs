@@ -93,7 +93,7 @@ async fn termination_is_detected_after_tag_removal() {
     assert_eq!(inventory.list().await.expect("list"), []);
     let hosts: BTreeSet<HostId> =
         [&gone, &untagged, &"i-0ffffffffffffffff".to_owned()].map(|id| id.parse().unwrap()).into();
-    wait_for("the end of an instance without tags", async || {
+    wait_for("termination of the untagged instance", async || {
         let found = inventory.terminated(&hosts).await.expect("query");
         assert!(found.iter().all(|host| host.as_str() == gone), "{found:?}");
         !found.is_empty()
@@ -144,7 +144,7 @@ async fn first_poll_failure_is_reported() {
     let message = ports::fault::Chain(&fault).to_string();
     assert!(message.starts_with("list the instances with tag deployinator:cluster=prod: "), "{message}");
     assert!(message.contains("may not ec2:DescribeInstances"), "{message}");
-    let again = inventory.list().await.expect_err("nothing is known yet");
+    let again = inventory.list().await.expect_err("listing should still fail");
     assert_eq!(ports::fault::Chain(&again).to_string(), message, "the error is cached");
 }
 

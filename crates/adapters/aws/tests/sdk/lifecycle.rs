@@ -12,7 +12,7 @@ async fn terminating_instance_is_not_registered() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     for state in ["Terminated", "Standby", "Warmed:Stopped"] {
         account.control.set_lifecycle(&id, Some(state)).await.expect("set lifecycle state");
@@ -21,7 +21,7 @@ async fn terminating_instance_is_not_registered() {
         let message = ports::fault::Chain(&fault).to_string();
         assert!(message.starts_with(&format!("register {id}: its Auto Scaling group ")), "{message}");
         assert!(message.contains(state), "{message}");
-        let fault = balancer.check(&target).await.expect_err("preflight fails too");
+        let fault = balancer.check(&target).await.expect_err("preflight should fail");
         assert_eq!(ports::fault::Chain(&fault).to_string(), message);
     }
     assert_eq!(account.calls("elasticloadbalancing:RegisterTargets").await, 0);
@@ -49,13 +49,13 @@ async fn registration_racing_termination_is_undone() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     let wait_for_deregistration = || async {
         let is_absent = async || {
             matches!(balancer.health(&target).await, Ok(TargetHealth::Absent | TargetHealth::Draining))
         };
-        wait_for("it to be deregistered", is_absent).await;
+        wait_for("the target to be deregistered", is_absent).await;
     };
 
     // Termination begins during the registration, and the second check detects it.

@@ -246,7 +246,7 @@ async fn malformed_responses_are_rejected() {
         );
     }
     let person = answer("arn:aws:iam::123456789012:user/ops/a:b/ann", "AIDAIOSFODNN7EXAMPLE1");
-    let person = stub.verdict(&sts, &proof, "200 OK", person.as_bytes()).await.expect("with a path");
+    let person = stub.verdict(&sts, &proof, "200 OK", person.as_bytes()).await.expect("user ARN with a path should parse");
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
 }
 
@@ -259,10 +259,10 @@ async fn verification_times_out_after_ten_seconds() {
     let address = format!("http://{}", silent.local_addr().expect("local address"));
     let sts = Session::new(account.config().into_builder().endpoint_url(address).build()).sts();
     tokio::time::pause();
-    let began = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let Err(VerifyError::Unavailable(fault)) = sts.verify(&proof, &binding()).await else {
         panic!("expected a timeout")
     };
     assert!(Chain(&fault).to_string().ends_with("no answer in time"), "{}", Chain(&fault));
-    assert!(began.elapsed().as_secs() <= 10);
+    assert!(started.elapsed().as_secs() <= 10);
 }

@@ -20,12 +20,12 @@ async fn preflight_errors_name_the_cause() {
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let check = async |group: &GroupView, host: &str| {
         let (balancer, target) = target_of(&account.session(), &[group], host, service.address);
-        let fault = balancer.check(&target).await.expect_err("it cannot be used");
+        let fault = balancer.check(&target).await.expect_err("preflight should fail");
         assert_eq!(fault.kind, FaultKind::Permanent, "{fault:?}");
         ports::fault::Chain(&fault).to_string()
     };
     let (balancer, target) = target_of(&account.session(), &[&group], &id, service.address);
-    balancer.check(&target).await.expect("preflight passes");
+    balancer.check(&target).await.expect("preflight should pass");
 
     let gone = GroupView { arn: group.arn.replace("/web/", "/wab/"), name: "wab".into() };
     let message = check(&gone, &id).await;
@@ -89,7 +89,7 @@ async fn preflight_fails_in_zone_without_balancer() {
         let zone = format!("{REGION}{zone}");
         let id = account.instance_in(Some(&zone), service.ip()).await;
         let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-        let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+        let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
         let (balancer, target) = target_of(&session, &[&group], &id, service.address);
         let checked = balancer.check(&target).await;
         assert_eq!(checked.is_ok(), reached, "{zone}");
@@ -146,7 +146,7 @@ async fn preflight_rejects_unregistrable_targets() {
     let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
     let (quic, _) = account.group("quic", &quic).await;
     let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
-        let session = account.session().on_instance_of(&metadata(responses).await).expect("an address");
+        let session = account.session().on_instance_of(&metadata(responses).await).expect("address should be valid");
         let (balancer, target) = target_of(&session, &[group], "h1", address);
         balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
     };
@@ -161,12 +161,12 @@ async fn preflight_rejects_unregistrable_targets() {
         let text = check(group, address, responses).await.expect_err(why);
         assert!(text.starts_with("describe target group ") && text.contains(why), "{text}");
     }
-    check(&group, service.address, vec![]).await.expect("preflight passes");
+    check(&group, service.address, vec![]).await.expect("preflight should pass");
     let by_hand = TargetDescription::builder()
         .id(service.ip().to_string())
         .port(service.address.port().into())
         .availability_zone("all");
     let call = Client::new(&account.config()).register_targets().target_group_arn(&group.arn);
     call.targets(by_hand.build()).send().await.expect("register it by hand");
-    check(&group, service.address, elsewhere()).await.expect("it is registered as its group needs it");
+    check(&group, service.address, elsewhere()).await.expect("preflight should pass");
 }

@@ -19,7 +19,7 @@ async fn on_instance(account: &TestAccount, tags_in_metadata: bool) -> (String, 
     let new = NewInstance { tags, tags_in_metadata, lifecycle, ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
+    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     (id, session)
 }
 
@@ -38,14 +38,14 @@ pub(crate) async fn call_scaling_group(account: &TestAccount, id: &str, session:
     account.control.set_tags(id, &[(SCALING_TAG.to_owned(), GROUP.to_owned())].into()).await.unwrap();
     account.control.set_lifecycle(id, Some("InService")).await.unwrap();
     assert_eq!(session.scaling_warnings(1).await, [""; 0]);
-    let group = session.scaling_group().await.expect("look up the group").expect("exists");
-    let hook = group.hook().await.expect("query succeeds").expect("exists");
-    group.complete(&hook).await.expect("no error");
+    let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+    let hook = group.hook().await.expect("call should succeed").expect("missing group or hook");
+    group.complete(&hook).await.expect("call should succeed");
 }
 
 async fn state(account: &TestAccount, id: &str) -> String {
     let instances = account.control.instances().await.expect("instances");
-    instances.into_iter().find(|instance| instance.id == id).expect("the instance").state
+    instances.into_iter().find(|instance| instance.id == id).expect("missing instance").state
 }
 
 #[tokio::test]
@@ -74,22 +74,22 @@ async fn heartbeats_delay_termination_until_completion() {
         ScalingOptions { before_hooks: Duration::from_secs(1), ..with_hook("deployinator-drain", timeout) };
     account.control.put_scaling_group(GROUP, &options).await.unwrap();
     let (id, session) = on_instance(&account, false).await;
-    let group = session.scaling_group().await.expect("look up the group").expect("exists");
-    let hook = group.hook().await.expect("query succeeds").expect("exists");
+    let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+    let hook = group.hook().await.expect("call should succeed").expect("missing group or hook");
     assert_eq!((hook.name.as_str(), hook.pause()), ("deployinator-drain", timeout / 2));
-    assert!(!group.heartbeat(&hook).await.expect("no error"), "no active action");
+    assert!(!group.heartbeat(&hook).await.expect("call should succeed"), "no active action");
     account.control.scale_in(&id).await.unwrap();
-    assert!(!group.complete(&hook).await.expect("no error"), "hook has not started");
-    wait_for("the hook to start", async || group.heartbeat(&hook).await.expect("no error")).await;
+    assert!(!group.complete(&hook).await.expect("call should succeed"), "hook has not started");
+    wait_for("the hook to start", async || group.heartbeat(&hook).await.expect("call should succeed")).await;
     let waits_since = account.control.now().await.unwrap();
-    wait_for("the hook's time to be over", async || {
-        assert!(group.heartbeat(&hook).await.expect("no error"), "heartbeats extend the hook");
+    wait_for("the hook's timeout to pass", async || {
+        assert!(group.heartbeat(&hook).await.expect("call should succeed"), "heartbeats extend the hook");
         waits_since + timeout < account.control.now().await.unwrap()
     })
     .await;
     assert_eq!(state(&account, &id).await, "running");
-    assert!(group.complete(&hook).await.expect("it is completed"));
-    assert!(!group.complete(&hook).await.expect("no error"), "already completed");
+    assert!(group.complete(&hook).await.expect("complete the hook"));
+    assert!(!group.complete(&hook).await.expect("call should succeed"), "already completed");
     wait_for("termination", async || state(&account, &id).await == "terminated").await;
 }
 
@@ -103,8 +103,8 @@ async fn metadata_tags_avoid_ec2_lookup() {
         .unwrap();
     for (tags_in_metadata, calls) in [(true, 0), (false, 1)] {
         let (_, session) = on_instance(&account, tags_in_metadata).await;
-        let group = session.scaling_group().await.expect("look up the group").expect("exists");
-        assert!(group.hook().await.expect("query succeeds").is_some());
+        let group = session.scaling_group().await.expect("look up the group").expect("missing group or hook");
+        assert!(group.hook().await.expect("call should succeed").is_some());
         assert_eq!(account.calls("ec2:DescribeInstances").await, calls);
     }
 }
@@ -167,8 +167,8 @@ async fn endpoint_is_resolved_in_every_partition() {
         // The tags come from the fake metadata service, so the real endpoint is never called.
         config.set_endpoint_url(None);
         let session = Session::new(config.build()).on_instance_of(&format!("http://{metadata}"));
-        let group = session.expect("an address").scaling_group().await.expect("look up the group");
-        let group = format!("{:?}", group.expect("exists"));
+        let group = session.expect("address should be valid").scaling_group().await.expect("look up the group");
+        let group = format!("{:?}", group.expect("missing group or hook"));
         assert!(group.contains(&format!("{url:?}")), "{group}");
     }
 }

@@ -16,7 +16,7 @@ async fn parameters(account: &TestAccount, count: usize) -> BTreeSet<Secret> {
     let mut all = BTreeSet::new();
     for number in 0..count {
         account.control.put_object("ssm", &format!("/web/{number}"), b"value".to_vec()).await.expect("put");
-        all.insert(format!("ssm:/web/{number}").parse().expect("an address"));
+        all.insert(format!("ssm:/web/{number}").parse().expect("address should be valid"));
     }
     all
 }
@@ -31,10 +31,10 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
     let (balancer, target) = target_of(&session, &[&group], "h1", service.address);
     let secrets = session.secrets();
     let reads =
-        join_all(all.iter().map(async |secret| secrets.read(secret).await.expect("it waits its turn")));
+        join_all(all.iter().map(async |secret| secrets.read(secret).await.expect("read should wait for the rate limit")));
     let health = async {
         wait_for("the burst to be used up", async || account.calls(READ).await >= 26).await;
-        balancer.health(&target).await.expect("it has its own rate limit");
+        balancer.health(&target).await.expect("health query should use a separate rate limit");
     };
     tokio::select! {
         _ = reads => panic!("the load balancer call came last"),
@@ -45,22 +45,22 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
 #[tokio::test]
 async fn throttling_delays_reads_of_all_services() {
     let account = TestAccount::new().await;
-    let secret = parameters(&account, 1).await.pop_first().expect("one");
+    let secret = parameters(&account, 1).await.pop_first().expect("missing parameter");
     account.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(2)).await.expect("add a fault");
     let session = account.session();
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..2 {
         assert_eq!(session.secrets().read(&secret).await.expect_err("throttled").kind, FaultKind::Throttled);
     }
     assert_eq!(session.secrets().read(&secret).await.expect("throttling has ended"), "value");
-    assert!(began.elapsed() >= Duration::from_millis(750), "{:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(750), "{:?}", started.elapsed());
 }
 
 #[tokio::test]
 async fn check_reports_only_the_missing_secret() {
     let account = TestAccount::with(Settings::default()).await;
     let mut all = parameters(&account, 199).await;
-    let missing: Secret = "ssm:/web/missing".parse().expect("an address");
+    let missing: Secret = "ssm:/web/missing".parse().expect("address should be valid");
     all.insert(missing.clone());
     account.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(3)).await.expect("add a fault");
     let found = account.session().check_secrets(&all, DEADLINE).await;

@@ -141,7 +141,7 @@ impl TestStore {
     }
 
     fn with_limits(limits: Limits) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
         let origin = FakeOrigin::default();
         let store = Archives::new(store.expect("open the store"), Arc::new(origin.clone()));
@@ -166,7 +166,7 @@ impl TestStore {
 
     /// The temporary directories left in the store.
     fn unfinished(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.releases()).expect("the store's folder is listed");
+        let entries = fs::read_dir(self.releases()).expect("list the store");
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with(".tmp-")).collect()
     }
@@ -176,7 +176,7 @@ impl TestStore {
     }
 
     /// The error message with which `source` is rejected.
-    async fn refusal(&self, source: &str) -> String {
+    async fn resolve_error(&self, source: &str) -> String {
         match self.store.resolve(source).await {
             Err(NotARelease::Invalid { source_name, problem, next }) => {
                 assert_eq!(source_name, source);
@@ -224,7 +224,7 @@ impl Fixture for TestStore {
     }
     async fn tamper(&self, release: &ReleaseId) {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
-        let content = hex(&Sha256::digest(fs::read(&serve).expect("release is staged")).into());
+        let content = hex(&Sha256::digest(fs::read(&serve).expect("release should be staged")).into());
         let copy = self.releases().join(".originals/files").join(content);
         let kept = async {
             while !copy.exists() {
@@ -233,9 +233,9 @@ impl Fixture for TestStore {
         };
         tokio::time::timeout(Duration::from_secs(30), kept)
             .await
-            .expect("a copy is kept after it was staged");
-        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release is staged");
-        fs::write(&serve, "something else").expect("release is staged");
+            .expect("staging should create a repair copy");
+        fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("release should be staged");
+        fs::write(&serve, "something else").expect("release should be staged");
         fs::remove_file(copy).expect("remove the repair copy");
     }
 }
@@ -255,7 +255,7 @@ async fn archive_stages_like_its_source_directory() {
     let source = fixture.origin.put(packed(&root));
     let release = fixture.resolve(&source).await;
     assert_eq!(release.id, fixture.resolve(root.to_str().unwrap()).await.id);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     let copy = fixture.store.verify(&release.id).await.expect("verify");
     for (path, expected) in
         [("", 0o555), ("bin/serve", 0o555), ("noise", 0o444), ("share/empty", 0o555), ("share/key", 0o400)]
@@ -271,10 +271,10 @@ async fn archive_stages_like_its_source_directory() {
     assert_eq!(fixture.resolve(&source).await, release);
     assert_eq!(fixture.origin.lock().offsets, [0, 0]);
     fixture.origin.lock().archives.insert(source.clone(), Bytes::from_static(b"half"));
-    let error = fixture.refusal(&source).await;
+    let error = fixture.resolve_error(&source).await;
     assert!(error.starts_with("it has 4 bytes, expected "), "{error}");
     fixture.origin.lock().archives.clear();
-    assert_eq!(fixture.refusal(&source).await, "it answered 404", "no other host could fetch it");
+    assert_eq!(fixture.resolve_error(&source).await, "it answered 404", "no other host could fetch it");
 }
 
 #[tokio::test]
@@ -288,7 +288,7 @@ async fn interrupted_download_resumes() {
         let release = fixture.resolve(&source).await;
         let second = if no_ranges { 3000 } else { 5500 };
         assert_eq!(fixture.origin.lock().offsets, [0, 2500, second], "{no_ranges} {no_length}");
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     }
 }
 
@@ -298,7 +298,7 @@ async fn replacement_during_download_is_rejected() {
     let source = fixture.origin.put(packed(&fixture.release()));
     fixture.origin.lock().replacement = Some(packed(&fixture.release()).into());
     fixture.origin.lock().cuts = [2500].into();
-    let error = fixture.refusal(&source).await;
+    let error = fixture.resolve_error(&source).await;
     assert!(error.contains("replaced during the download"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
 }

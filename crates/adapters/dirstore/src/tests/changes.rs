@@ -43,12 +43,12 @@ fn make_writable(copy: &Path) {
 async fn modified_files_are_restored_without_source() {
     for (case, damage) in DAMAGE {
         let fixture = TestStore::new().await;
-        let (release, copy) = fixture.staged(&with_data(&fixture)).await;
+        let (release, copy) = fixture.stage_and_remove_source(&with_data(&fixture)).await;
         make_writable(&copy);
         damage(&copy);
         assert_eq!(fixture.begin(&release).await, copy, "{case}");
         fs::remove_dir_all(copy.join("sbin")).ok();
-        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{case}: it is what was staged");
+        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{case}: content should be restored");
         assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{case} left something");
     }
 }
@@ -56,7 +56,7 @@ async fn modified_files_are_restored_without_source() {
 #[tokio::test]
 async fn overwritten_file_is_moved_aside() {
     let fixture = TestStore::new().await;
-    let (release, copy) = fixture.staged(&with_data(&fixture)).await;
+    let (release, copy) = fixture.stage_and_remove_source(&with_data(&fixture)).await;
     for text in ["all that the shop has sold", "and since"] {
         make_writable(&copy);
         fs::write(copy.join("data"), text).unwrap();
@@ -77,7 +77,7 @@ async fn damage_without_repair_copy_requires_restaging() {
         let fixture = TestStore::new().await;
         let root = with_data(&fixture);
         let release = fixture.resolve(&root).await;
-        fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
         let copy = fixture.store.verify(&release.id).await.expect("verify");
         make_writable(&copy);
         fixture.store.verify(&release.id).await.expect("write permission is ignored");
@@ -88,7 +88,7 @@ async fn damage_without_repair_copy_requires_restaging() {
         assert_eq!(fault.kind, FaultKind::Permanent, "{case}");
         let message = Chain(&fault).to_string();
         assert!(message.contains("was changed after it was staged: "), "{case}: {message}");
-        let staged = fixture.store.staged().await.expect("the folder can be listed");
+        let staged = fixture.store.staged().await.expect("list the store");
         assert!(!staged.contains(&release.id), "{case}: still listed as staged");
 
         let hidden = root.with_extension("hidden");
@@ -126,7 +126,7 @@ fn change_between_scan_and_read_is_detected() {
     for (case, change) in changes {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), "file", "content", 0o644);
-        let entries = read::scan(folder.path(), &Limits::default()).expect("it is readable");
+        let entries = read::scan(folder.path(), &Limits::default()).expect("scan the directory");
         change(&folder.path().join("file"));
         let error = read::list(folder.path(), &entries).expect_err(case);
         assert!(matches!(error, StoreError::ChangedDuringRead(_)), "{case}: {error:?}");
@@ -138,7 +138,7 @@ fn change_between_scan_and_read_is_detected() {
 async fn repair_copies_respect_free_space_limit() {
     for (copies_leave_percent, kept) in [(0, 1), (100, 0)] {
         let fixture = TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
-        let (release, _) = fixture.staged(&fixture.release()).await;
+        let (release, _) = fixture.stage_and_remove_source(&fixture.release()).await;
         let copies = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
         assert_eq!(copies(), kept, "bin/serve, where there is room");
         fixture.store.collect(&[release.id].into()).await.expect("collect");

@@ -9,7 +9,7 @@ use super::*;
 #[tokio::test]
 async fn files_added_by_service_are_kept() {
     let fixture = TestStore::new().await;
-    let (release, copy) = fixture.staged(&fixture.release()).await;
+    let (release, copy) = fixture.stage_and_remove_source(&fixture.release()).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(copy.join("__pycache__")).unwrap();
     write(&copy, "__pycache__/shop.pyc", "compiled", 0o444);
@@ -18,8 +18,8 @@ async fn files_added_by_service_are_kept() {
     let _socket = UnixListener::bind(copy.join("socket")).unwrap();
     let names = |copy: &Path| fs::read_dir(copy).unwrap().count();
     let before = names(&copy);
-    assert_eq!(fixture.store.verify(&release.id).await.expect("all that was staged is there"), copy);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("nothing has to be fetched");
+    assert_eq!(fixture.store.verify(&release.id).await.expect("release should be intact"), copy);
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("staging should not need the source");
     assert!(fixture.store.staged().await.unwrap().contains(&release.id));
     assert_eq!(names(&copy), before, "added files are kept");
 }
@@ -27,15 +27,15 @@ async fn files_added_by_service_are_kept() {
 #[tokio::test]
 async fn release_staged_by_older_agent_is_repairable() {
     let fixture = TestStore::new().await;
-    let (release, copy) = fixture.staged(&fixture.release()).await;
+    let (release, copy) = fixture.stage_and_remove_source(&fixture.release()).await;
     fs::remove_dir_all(fixture.releases().join(".originals")).unwrap();
-    let store = Store::open(fixture.releases(), KEEP).expect("it is opened");
-    store.verify(&release.id).await.expect("it is what was staged");
+    let store = Store::open(fixture.releases(), KEEP).expect("reopen the store");
+    store.verify(&release.id).await.expect("release should be intact");
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(copy.join("__pycache__")).unwrap();
     write(&copy, "__pycache__/shop.pyc", "compiled", 0o644);
     store.verify(&release.id).await.expect("writable files count as added");
-    store.collect(&BTreeSet::new()).await.expect("after a change");
+    store.collect(&BTreeSet::new()).await.expect("collect");
     fs::set_permissions(copy.join("bin"), Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("bin/serve")).unwrap();
     fixture.begin(&release).await;
@@ -47,13 +47,13 @@ async fn collect_removes_unused_repair_copies() {
     let fixture = TestStore::new().await;
     let files = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
     for _ in 0..KEEP + 2 {
-        fixture.staged(&fixture.release()).await;
+        fixture.stage_and_remove_source(&fixture.release()).await;
     }
     assert_eq!(files(), KEEP + 2, "each has a bin/serve of its own");
-    fixture.store.collect(&BTreeSet::new()).await.expect("collecting");
+    fixture.store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(files(), KEEP);
     fixture.delete_copies();
-    fixture.store.collect(&BTreeSet::new()).await.expect("collecting");
+    fixture.store.collect(&BTreeSet::new()).await.expect("collect");
     assert_eq!(files(), KEEP, "deleted repair copies are recreated");
     assert_eq!(fs::read_dir(fixture.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
@@ -95,7 +95,7 @@ async fn absolute_link_is_staged_unchanged() {
         "{message}"
     );
     fs::create_dir(&uploads).unwrap();
-    let (_, copy) = fixture.staged(&root).await;
+    let (_, copy) = fixture.stage_and_remove_source(&root).await;
     assert_eq!(fs::read_link(copy.join("uploads")).unwrap(), uploads);
 }
 
@@ -104,8 +104,8 @@ async fn mtimes_increase_on_every_release_switch() {
     let fixture = TestStore::new().await;
     let web: ServiceName = "web".parse().unwrap();
     let api: ServiceName = "api".parse().unwrap();
-    let (good, good_copy) = fixture.staged(&fixture.release()).await;
-    let (bad, bad_copy) = fixture.staged(&fixture.release()).await;
+    let (good, good_copy) = fixture.stage_and_remove_source(&fixture.release()).await;
+    let (bad, bad_copy) = fixture.stage_and_remove_source(&fixture.release()).await;
     let time = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();
     let mut last = i64::MIN;
     for (release, copy) in [(&good, &good_copy), (&bad, &bad_copy), (&good, &good_copy)] {
@@ -113,10 +113,10 @@ async fn mtimes_increase_on_every_release_switch() {
         assert!(last < time(copy), "{} after {last}", time(copy));
         last = time(copy);
     }
-    fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
+    fixture.store.begin(&good.id, &web, None).await.expect("restart the release");
     assert_eq!(time(&good_copy), last, "a restart keeps HTTP caches valid");
-    fixture.store.begin(&bad.id, &api, None).await.expect("another service runs it");
-    fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
+    fixture.store.begin(&bad.id, &api, None).await.expect("start another service");
+    fixture.store.begin(&good.id, &web, None).await.expect("restart the release");
     assert_eq!(time(&good_copy), last, "services do not disturb each other");
     fixture.store.verify(&good.id).await.expect("timestamps are ignored");
 }

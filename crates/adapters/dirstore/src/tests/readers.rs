@@ -16,7 +16,7 @@ fn may_read(user: u32, path: &Path) -> bool {
 }
 
 fn service(name: &str) -> ServiceName {
-    name.parse().expect("a valid name")
+    name.parse().expect("name should be valid")
 }
 
 /// Stages a release with a private file, directory and executable, and one public file.
@@ -29,7 +29,7 @@ async fn with_secrets(fixture: &TestStore) -> (Release, PathBuf) {
     write(&root, "bin/serve", "#!/bin/sh\n# password\n", 0o700);
     write(&root, "page", "for all", 0o644);
     fs::set_permissions(fixture.folder.path(), Permissions::from_mode(0o755)).unwrap();
-    fixture.staged(&root).await
+    fixture.stage_and_remove_source(&root).await
 }
 
 const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
@@ -63,14 +63,14 @@ async fn only_service_users_can_read_private_files() {
         fixture.store.grant_access(&release.id, &service(name), user).await.expect("grant access");
     };
     grant_access("web", Some(WWW)).await;
-    check(&[WWW], "when one does");
+    check(&[WWW], "with one service");
     grant_access("api", Some(API)).await;
-    check(&[WWW, API], "when two do");
+    check(&[WWW, API], "with two services");
     grant_access("web", Some(API)).await;
-    check(&[API], "when one has another account now");
+    check(&[API], "after a service changes its user");
     grant_access("web", None).await;
     grant_access("api", None).await;
-    check(&[], "when both run as the agent does");
+    check(&[], "when both run as the agent's user");
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn file_capabilities_are_kept() {
     let name = "security.capability";
     let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     rustix::fs::setxattr(root.join("bin/web"), name, &port_80, rustix::fs::XattrFlags::empty()).unwrap();
-    let (release, copy) = fixture.staged(&root).await;
+    let (release, copy) = fixture.stage_and_remove_source(&root).await;
     let of = |path: &Path| {
         let mut value = [0; 64];
         rustix::fs::getxattr(path, name, &mut value).map(|length| value[..length].to_vec())

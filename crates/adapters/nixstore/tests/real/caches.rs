@@ -45,7 +45,7 @@ pub(crate) fn start(behaviour: Behaviour) -> String {
 
 /// Starts a cache and returns its handle.
 pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind a loopback port");
     let address = format!("http://{}", listener.local_addr().expect("local address"));
     let cache = Cache { address, ..Cache::default() };
     let watched = cache.clone();
@@ -64,14 +64,14 @@ pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
 
 /// The URL of a closed port.
 pub(crate) fn closed() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind a loopback port");
     format!("http://{}", listener.local_addr().expect("local address"))
 }
 
 fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
     const SMALL: usize = 64 * 1024;
     const GZIP: &[u8] = &[0x1f, 0x8b];
-    let mut reader = BufReader::new(stream.try_clone().expect("a second handle"));
+    let mut reader = BufReader::new(stream.try_clone().expect("clone the stream"));
     while let Some((method, path)) = request(&mut reader) {
         let folder = match behaviour {
             Behaviour::Unresponsive => hang(),

@@ -31,13 +31,13 @@ impl Fixture for TestStore {
     async fn not_a_release(&self) -> String {
         let folder = self.nix.path("empty");
         fs::create_dir_all(&folder).expect("create the directory");
-        let path = self.nix.run("nix-store", &["--add", folder.to_str().expect("a UTF-8 path")]);
+        let path = self.nix.run("nix-store", &["--add", folder.to_str().expect("path should be UTF-8")]);
         self.nix.publish(&path);
         path
     }
     async fn withdraw(&self, source: &str) {
         let info = format!("cache/{}.narinfo", test_nix::hash(source));
-        fs::remove_file(self.nix.path(&info)).expect("it was offered");
+        fs::remove_file(self.nix.path(&info)).expect("remove the narinfo file");
     }
     async fn tamper(&self, release: &ReleaseId) {
         self.nix.tamper(&format!("{}/{release}", self.nix.store_dir().display()));

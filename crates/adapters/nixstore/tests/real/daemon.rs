@@ -14,7 +14,7 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 use crate::{
     caches::{self, Behaviour},
     test_nix::{self, TestNix, Recipe},
-    staging::{related, staged},
+    staging::{publish_related, resolve_and_stage},
     world,
 };
 
@@ -57,19 +57,19 @@ pub(crate) fn through_daemon(nix: &TestNix, trusted: &str) -> (Daemon, Options) 
 #[tokio::test]
 async fn store_works_through_daemon() {
     let nix = TestNix::new();
-    let (shared, one, two) = related(&nix);
+    let (shared, one, two) = publish_related(&nix);
     let (_daemon, options) = through_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
-    let first = staged(&store, &one).await;
-    let second = staged(&store, &two).await;
+    let first = resolve_and_stage(&store, &one).await;
+    let second = resolve_and_stage(&store, &two).await;
     nix.run("nix-store", &["--gc"]);
-    store.verify(&first.id).await.expect("it is pinned");
+    store.verify(&first.id).await.expect("release should survive garbage collection");
     nix.tamper(&shared);
     store.verify(&first.id).await.expect_err("modified dependency");
-    store.stage(&second, &Progress::ignored()).await.expect("it is fetched again");
+    store.stage(&second, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&first.id).await.expect("verify");
     for _ in 0..world::KEEP {
-        staged(&store, &nix.offer(&Recipe::default())).await;
+        resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
     }
     let removed = store.collect(&BTreeSet::new()).await.unwrap();
     assert_eq!(removed, [first.id, second.id]);
@@ -89,8 +89,8 @@ fn untrusted(nix: &TestNix, cache: &str) -> (Daemon, Store) {
 }
 
 /// Expects staging to fail with a transient fault, and returns the message.
-async fn fault(store: &Store, release: &Release) -> String {
-    let fault = store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
+async fn stage_error(store: &Store, release: &Release) -> String {
+    let fault = store.stage(release, &Progress::ignored()).await.expect_err("staging should fail");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
     Chain(&fault).to_string()
 }
@@ -101,21 +101,21 @@ async fn untrusted_user_gets_accurate_cache_errors() {
     let cache = caches::start(Behaviour::Serves(nix.path("cache")));
     let (_daemon, store) = untrusted(&nix, &cache);
     let path = nix.offer(&Recipe::default());
-    let release = store.resolve(&path).await.expect("it is in the cache");
+    let release = store.resolve(&path).await.expect("path should be in the cache");
     let info = nix.path(&format!("cache/{}.narinfo", test_nix::hash(&path)));
     let aside = nix.path("aside");
     fs::rename(&info, &aside).unwrap();
-    let text = fault(&store, &release).await;
+    let text = stage_error(&store, &release).await;
     assert!(text.contains("is not in any cache that this host uses"), "{text}");
 
     // The daemon has cached the miss, and ignores an untrusted user's TTL override.
     fs::rename(&aside, &info).unwrap();
-    let text = fault(&store, &release).await;
+    let text = stage_error(&store, &release).await;
     assert!(
         text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
         "{text}"
     );
-    staged(&store, &nix.offer(&Recipe::default())).await;
+    resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
 }
 
 #[tokio::test]
@@ -123,9 +123,9 @@ async fn repair_requires_trusted_user() {
     let nix = TestNix::new();
     let (_daemon, store) = untrusted(&nix, &nix.cache());
     let path = nix.offer(&Recipe::default());
-    let release = staged(&store, &path).await;
+    let release = resolve_and_stage(&store, &path).await;
     nix.tamper(&path);
-    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is damaged");
+    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("staging a damaged path should fail");
     let text = Chain(&fault).to_string();
     assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
     assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");
@@ -138,9 +138,9 @@ async fn stopped_daemon_is_a_transient_fault() {
     let nix = TestNix::new();
     let (daemon, options) = through_daemon(&nix, "*");
     let store = Store::open(options).unwrap();
-    let release = staged(&store, &nix.offer(&Recipe::default())).await;
+    let release = resolve_and_stage(&store, &nix.offer(&Recipe::default())).await;
     drop(daemon);
-    let fault = store.verify(&release.id).await.expect_err("there is no daemon");
+    let fault = store.verify(&release.id).await.expect_err("verification should fail without the daemon");
     assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
     assert!(store.staged().await.unwrap().contains(&release.id));
 }

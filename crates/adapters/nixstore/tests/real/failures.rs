@@ -17,19 +17,19 @@ use crate::{
 };
 
 fn release(path: &str) -> Release {
-    let id = path.rsplit('/').next().expect("a path").parse().expect("a store path is an id");
+    let id = path.rsplit('/').next().expect("store path should be valid").parse().expect("store path should be valid");
     Release { id, source: path.to_owned(), migrates: false, schema: None, definition: None, secrets: None }
 }
 
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
-async fn fault(store: &Store, path: &str) -> (FaultKind, String) {
-    let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("it was staged");
+async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
+    let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("staging should fail");
     assert!(store.staged().await.expect("list staged releases").is_empty(), "a failed attempt counts as staged");
     (fault.kind, Chain(&fault).to_string())
 }
 
 /// Expects the push to be rejected. Returns the problem and the advice.
-async fn refusal(store: &Store, source: &str) -> (String, String) {
+async fn resolve_error(store: &Store, source: &str) -> (String, String) {
     match store.resolve(source).await {
         Err(NotARelease::Invalid { source_name, problem, next }) => {
             assert_eq!(source_name, source);
@@ -45,9 +45,9 @@ fn store_with(nix: &TestNix, change: impl FnOnce(&mut Options)) -> Store {
     Store::open(options).expect("open the store")
 }
 
-fn assert_contains(text: &str, words: &[&str]) {
-    for word in words {
-        assert!(text.contains(word), "{word:?} is not in {text:?}");
+fn assert_contains(text: &str, fragments: &[&str]) {
+    for fragment in fragments {
+        assert!(text.contains(fragment), "{fragment:?} is not in {text:?}");
     }
 }
 
@@ -66,11 +66,11 @@ async fn missing_path_fails_until_published() {
     fs::write(nix.path("empty/nix-cache-info"), format!("StoreDir: {}\n", nix.store_dir().display()))
         .unwrap();
 
-    let (problem, next) = refusal(&store, &path).await;
+    let (problem, next) = resolve_error(&store, &path).await;
     assert_contains(&problem, &["is not in any cache that this host uses", &nix.cache(), &second]);
     assert!(!problem.contains(&path), "the path is repeated: {problem}");
     assert_contains(&next, &["nix copy"]);
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &["is not in any cache that this host uses", &nix.cache(), &second, "publish"]);
 
@@ -78,12 +78,12 @@ async fn missing_path_fails_until_published() {
     nix.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
     nix.publish(&path);
     nix.forget();
-    let found = store.resolve(&path).await.expect("it is there now");
-    store.stage(&found, &Progress::ignored()).await.expect("it is there now");
+    let found = store.resolve(&path).await.expect("path should be in the cache");
+    store.stage(&found, &Progress::ignored()).await.expect("path should be in the cache");
 }
 
 #[tokio::test]
-async fn missing_dependency_is_named() {
+async fn missing_dependency_is_reported() {
     let nix = TestNix::new();
     let store = world::store(&nix);
     let dependency = nix.build(&Recipe::default());
@@ -92,10 +92,10 @@ async fn missing_dependency_is_named() {
     nix.publish(&path);
     nix.forget();
     let info = format!("cache/{}.narinfo", test_nix::hash(&dependency));
-    fs::remove_file(nix.path(&info)).expect("it was published");
-    let found = store.resolve(&path).await.expect("the path itself is there");
+    fs::remove_file(nix.path(&info)).expect("remove the narinfo file");
+    let found = store.resolve(&path).await.expect("path should be in the cache");
     assert_eq!(found, release(&path));
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &[&format!("{dependency} is not in any cache")]);
 }
@@ -106,7 +106,7 @@ async fn unsigned_and_untrusted_paths_have_distinct_errors() {
     let store = world::store(&nix);
     let unsigned = nix.build(&Recipe::default());
     nix.publish(&unsigned);
-    let (problem, next) = refusal_of_missing(&nix, &store, &unsigned).await;
+    let (problem, next) = resolve_error_after_gc(&nix, &store, &unsigned).await;
     assert_contains(
         &problem,
         &["is not signed by a key that this host trusts: it has no signature", "trusts cache-1"],
@@ -117,10 +117,10 @@ async fn unsigned_and_untrusted_paths_have_distinct_errors() {
     let untrusted = nix.build(&Recipe::default());
     nix.sign(&untrusted, "stranger-1");
     nix.publish(&untrusted);
-    let (problem, _) = refusal_of_missing(&nix, &store, &untrusted).await;
+    let (problem, _) = resolve_error_after_gc(&nix, &store, &untrusted).await;
     assert_contains(&problem, &["it is signed by stranger-1", "trusts cache-1"]);
     for path in [&unsigned, &untrusted] {
-        let (kind, text) = fault(&store, path).await;
+        let (kind, text) = stage_error(&store, path).await;
         assert_eq!(kind, FaultKind::Permanent, "{text}");
         assert_contains(
             &text,
@@ -129,9 +129,9 @@ async fn unsigned_and_untrusted_paths_have_distinct_errors() {
     }
 }
 
-async fn refusal_of_missing(nix: &TestNix, store: &Store, path: &str) -> (String, String) {
+async fn resolve_error_after_gc(nix: &TestNix, store: &Store, path: &str) -> (String, String) {
     nix.forget();
-    refusal(store, path).await
+    resolve_error(store, path).await
 }
 
 #[tokio::test]
@@ -141,7 +141,7 @@ async fn different_key_with_trusted_name_is_rejected() {
     // The store still trusts the original key with this name.
     nix.new_key("cache-1");
     let path = nix.offer(&Recipe::default());
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(
         &text,
@@ -154,7 +154,7 @@ async fn different_key_with_trusted_name_is_rejected() {
 }
 
 #[tokio::test]
-async fn closed_and_unresponsive_caches_are_named() {
+async fn closed_and_unresponsive_caches_are_reported() {
     let nix = TestNix::new();
     let path = nix.offer(&Recipe::default());
     for (cache, why) in [(caches::closed(), "connect"), (caches::start(Behaviour::Unresponsive), "ime")] {
@@ -165,14 +165,14 @@ async fn closed_and_unresponsive_caches_are_named() {
             }
             other => panic!("{cache} gave {other:?}"),
         }
-        let (kind, text) = fault(&store, &path).await;
+        let (kind, text) = stage_error(&store, &path).await;
         assert_eq!(kind, FaultKind::Transient, "{text}");
         assert_contains(&text, &["is not in any reachable cache", &cache, why]);
     }
     // One reachable cache is enough.
     let both = vec![caches::closed(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
-    store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
+    store.stage(&release(&path), &Progress::ignored()).await.expect("staging should use the second cache");
 }
 
 #[tokio::test]
@@ -182,7 +182,7 @@ async fn unresponsive_cache_is_awaited_only_once() {
     let unresponsive = caches::start_with_handle(Behaviour::Unresponsive);
     let both = vec![unresponsive.address.clone(), nix.cache()];
     let store = store_with(&nix, |options| options.substituters = Some(both));
-    store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
+    store.stage(&release(&path), &Progress::ignored()).await.expect("staging should use the second cache");
     let connections = unresponsive.connections.load(Relaxed);
     assert!(connections <= 2, "{connections} connections to the unresponsive cache, expected at most 2");
 }
@@ -195,10 +195,10 @@ async fn cache_going_down_does_not_block_staging() {
     let store = store_with(&nix, |options| options.substituters = Some(both));
     let one = nix.offer(&Recipe::default());
     let two = nix.offer(&Recipe::default());
-    store.stage(&release(&one), &Progress::ignored()).await.expect("both caches have it");
+    store.stage(&release(&one), &Progress::ignored()).await.expect("path should be in the cache");
     assert_ne!(first.connections.load(Relaxed), 0, "Nix does not know the first cache");
     first.is_down.store(true, Relaxed);
-    store.stage(&release(&two), &Progress::ignored()).await.expect("the second cache has it");
+    store.stage(&release(&two), &Progress::ignored()).await.expect("staging should use the second cache");
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn missing_path_error_mentions_cache_access() {
     let path = nix.offer(&Recipe::default());
     let cache = caches::start(Behaviour::Denies(nix.path("cache")));
     let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
-    let (_, text) = fault(&store, &path).await;
+    let (_, text) = stage_error(&store, &path).await;
     assert_contains(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
 }
 
@@ -218,7 +218,7 @@ async fn stalled_download_fails_and_retry_succeeds() {
     let behaviour = Behaviour::Stalls { folder: nix.path("cache"), after: 100_000 };
     let cache = caches::start(behaviour);
     let store = store_with(&nix, |options| options.substituters = Some(vec![cache.clone()]));
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &["was interrupted", "unable to download", &cache]);
     let store = world::store(&nix);
@@ -231,7 +231,7 @@ async fn low_disk_space_is_detected_before_fetch() {
     let nix = TestNix::new();
     let path = nix.offer(&Recipe { pad: 2, ..Recipe::default() });
     let store = store_with(&nix, |options| options.reserve_bytes = u64::MAX / 2);
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
     assert_contains(&text, &["of free space", "is left", "nix-collect-garbage"]);
     assert!(!nix.is_valid(&path), "it was fetched");
@@ -244,20 +244,20 @@ async fn missing_or_old_nix_error_suggests_a_fix() {
     let bin = nix.path("bin");
     fs::create_dir_all(&bin).unwrap();
     let store = store_with(&nix, |options| options.nix_bin = Some(bin.clone()));
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
-    let message = nixstore::obstacle(Some(&bin)).expect("there is none");
+    let message = nixstore::obstacle(Some(&bin)).expect("missing Nix should be reported");
     assert_contains(&message, &["there is no nix-store in"]);
 
     let program = bin.join("nix-store");
     fs::write(&program, "#!/bin/sh\necho 'nix-store (Nix) 2.3.16'\n").unwrap();
     fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["is Nix 2.3.16", "2.8"]);
-    assert_contains(&nixstore::obstacle(Some(&bin)).expect("it is too old"), &["is Nix 2.3.16"]);
-    assert_eq!(nixstore::obstacle(None), None, "the one that these tests run");
+    assert_contains(&nixstore::obstacle(Some(&bin)).expect("old Nix should be reported"), &["is Nix 2.3.16"]);
+    assert_eq!(nixstore::obstacle(None), None, "installed Nix should be supported");
 }
 
 #[tokio::test]
@@ -272,15 +272,15 @@ async fn invalid_or_mismatched_release_is_rejected() {
         if !is_local {
             nix.forget();
         }
-        let (problem, next) = refusal(&store, &plain).await;
+        let (problem, next) = resolve_error(&store, &plain).await;
         assert_contains(&problem, &["is not a release", "bin"]);
         assert_contains(&next, &["bin/serve"]);
     }
     let path = nix.offer(&Recipe { migrate: "true".into(), ..Recipe::default() });
-    let (kind, text) = fault(&store, &path).await;
+    let (kind, text) = stage_error(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
     assert_contains(&text, &["has a bin/migrate", "without one", "push it again"]);
-    let found = store.resolve(&path).await.expect("it is a release");
+    let found = store.resolve(&path).await.expect("release should resolve");
     assert!(found.migrates);
     store.stage(&found, &Progress::ignored()).await.expect("stage with matching metadata");
 }
@@ -298,7 +298,7 @@ async fn symlinked_bin_is_followed_in_cache_and_store() {
     // `nix-store --add` records no references, so publish the link's target separately.
     nix.publish(&real);
     nix.publish(&path);
-    assert!(store.resolve(&path).await.expect("it is here").migrates);
+    assert!(store.resolve(&path).await.expect("path should be in the store").migrates);
     nix.forget();
-    assert!(store.resolve(&path).await.expect("it is in the cache").migrates);
+    assert!(store.resolve(&path).await.expect("path should be in the cache").migrates);
 }

@@ -36,7 +36,7 @@ async fn import(store: &Store, closure: &LocalClosure, parcel: &[u8]) -> Result<
 }
 
 #[tokio::test]
-async fn paths_in_a_cache_are_neither_uploaded_nor_passed_on() {
+async fn cached_paths_are_omitted_from_upload_and_export() {
     let nix = TestNix::new();
     let library = nix.build(&Recipe { pad: 1, ..Recipe::default() });
     nix.sign(&library, "cache-1");

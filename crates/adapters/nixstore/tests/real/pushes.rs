@@ -22,14 +22,14 @@ async fn resolve_prefers_listing_to_full_download() {
     let store = Store::open(Options { substituters: caches, ..world::options(&nix) }).unwrap();
     let sent = async || {
         let before = cache.sent.load(Relaxed);
-        assert!(store.resolve(&path).await.expect("it is a release").migrates);
+        assert!(store.resolve(&path).await.expect("release should resolve").migrates);
         cache.sent.load(Relaxed) - before
     };
 
-    assert!(sent().await < MIB, "it was read as a whole, though there is a listing");
+    assert!(sent().await < MIB, "listing should avoid a full download");
     assert!(Command::new("gzip").arg(&listing).status().unwrap().success());
     fs::rename(listing.with_extension("ls.gz"), &listing).unwrap();
-    assert!(sent().await < MIB, "it was read as a whole, though there is a compressed listing");
+    assert!(sent().await < MIB, "compressed listing should avoid a full download");
     fs::write(&listing, "<html>Not here</html>").unwrap();
     assert!(sent().await > 50 * MIB, "expected a full download");
     fs::remove_file(&listing).unwrap();
@@ -43,7 +43,7 @@ async fn resolve_prefers_listing_to_full_download() {
 }
 
 #[tokio::test]
-async fn the_schema_is_the_same_in_a_cache_and_in_the_store() {
+async fn schema_is_read_from_cache_or_store() {
     let nix = TestNix::new();
     let store = world::store(&nix);
     let write = |tolerates| {

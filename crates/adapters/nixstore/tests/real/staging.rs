@@ -18,7 +18,7 @@ use crate::{
     world,
 };
 
-pub(crate) async fn staged(store: &Store, path: &str) -> Release {
+pub(crate) async fn resolve_and_stage(store: &Store, path: &str) -> Release {
     let release = store.resolve(path).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
     store
         .stage(&release, &Progress::ignored())
@@ -28,7 +28,7 @@ pub(crate) async fn staged(store: &Store, path: &str) -> Release {
 }
 
 /// Publishes two releases with a shared dependency. Returns the dependency first.
-pub(crate) fn related(nix: &TestNix) -> (String, String, String) {
+pub(crate) fn publish_related(nix: &TestNix) -> (String, String, String) {
     let shared = nix.build(&Recipe::default());
     let needs = Some(shared.clone());
     let one = nix.build(&Recipe { needs: needs.clone(), ..Recipe::default() });
@@ -45,8 +45,8 @@ pub(crate) fn related(nix: &TestNix) -> (String, String, String) {
 async fn only_staged_paths_survive_garbage_collection() {
     let nix = TestNix::new();
     let store = world::store(&nix);
-    let (shared, one, two) = related(&nix);
-    let release = staged(&store, &one).await;
+    let (shared, one, two) = publish_related(&nix);
+    let release = resolve_and_stage(&store, &one).await;
     nix.run("nix-store", &["--gc"]);
     assert!(nix.is_valid(&one) && nix.is_valid(&shared) && !nix.is_valid(&two));
     assert_eq!(store.verify(&release.id).await.unwrap(), Path::new(&one));
@@ -61,7 +61,7 @@ async fn local_path_is_verified_and_needs_no_cache() {
     options.substituters = Some(vec![caches::closed()]);
     let store = Store::open(options).unwrap();
     let path = nix.build(&Recipe::default());
-    staged(&store, &path).await;
+    resolve_and_stage(&store, &path).await;
     let damaged = nix.build(&Recipe::default());
     nix.tamper(&damaged);
     let release = store.resolve(&damaged).await.unwrap();
@@ -76,21 +76,21 @@ async fn local_path_is_verified_and_needs_no_cache() {
 async fn damaged_dependency_is_repaired_by_staging() {
     let nix = TestNix::new();
     let store = world::store(&nix);
-    let (shared, one, _) = related(&nix);
-    let release = staged(&store, &one).await;
+    let (shared, one, _) = publish_related(&nix);
+    let release = resolve_and_stage(&store, &one).await;
     nix.tamper(&shared);
     let fault = store.verify(&release.id).await.expect_err("modified dependency");
     let text = Chain(&fault).to_string();
     assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new(), "no longer staged");
-    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&release.id).await.expect("verify");
     // Force-delete the release.
     nix.run("nix-store", &["--delete", "--ignore-liveness", &one]);
-    let text = Chain(&store.verify(&release.id).await.expect_err("it is gone")).to_string();
+    let text = Chain(&store.verify(&release.id).await.expect_err("deleted release should fail verification")).to_string();
     assert!(text.contains("missing from the Nix store"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
-    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&release.id).await.expect("verify");
 }
 
@@ -98,15 +98,15 @@ async fn damaged_dependency_is_repaired_by_staging() {
 async fn deleted_dependency_counts_as_damage() {
     let nix = TestNix::new();
     let store = world::store(&nix);
-    let (shared, one, _) = related(&nix);
-    let release = staged(&store, &one).await;
+    let (shared, one, _) = publish_related(&nix);
+    let release = resolve_and_stage(&store, &one).await;
     // Make the directories writable, so that a non-root user can delete them.
     nix.tamper(&shared);
     fs::set_permissions(&shared, fs::Permissions::from_mode(0o755)).unwrap();
     fs::remove_dir_all(&shared).unwrap();
     let text = Chain(&store.verify(&release.id).await.expect_err("deleted dependency")).to_string();
     assert!(text.contains(&format!("its dependency {shared} was changed")), "{text}");
-    store.stage(&release, &Progress::ignored()).await.expect("it is fetched again");
+    store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&release.id).await.expect("verify");
 }
 
@@ -136,14 +136,14 @@ async fn aborted_staging_can_be_retried() {
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     assert!(!nix.is_valid(&path), "a partial download is valid");
     let store = world::store(&nix);
-    store.stage(&release, &Progress::ignored()).await.expect("the next attempt works");
+    store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");
     store.verify(&release.id).await.expect("verify");
 }
 
 #[tokio::test]
 async fn concurrent_staging_succeeds() {
     let nix = TestNix::new();
-    let (_, one, two) = related(&nix);
+    let (_, one, two) = publish_related(&nix);
     // Two agents share the Nix store, but have separate state directories.
     let mine = world::store(&nix);
     let other = Store::open(Options { ..Options::of(&nix.path("other")) }).is_ok();
@@ -165,7 +165,7 @@ async fn concurrent_staging_succeeds() {
         mine.stage(&first, &no_progress),
     );
     for result in [done.0, done.1, done.2, done.3, done.4] {
-        result.expect("each of them works");
+        result.expect("concurrent staging should succeed");
     }
     assert_eq!(mine.staged().await.unwrap(), theirs.staged().await.unwrap());
 }
@@ -189,7 +189,7 @@ async fn collect_removes_unshared_dependencies() {
     nix.forget();
     let mut releases = Vec::new();
     for path in &paths {
-        releases.push(staged(&store, path).await.id);
+        releases.push(resolve_and_stage(&store, path).await.id);
     }
     // Add an unrelated GC root for the second release.
     let link = nix.path("theirs");
@@ -210,8 +210,8 @@ async fn collect_removes_unshared_dependencies() {
 async fn hashes_cover_closure_and_source_must_match_id() {
     let nix = TestNix::new();
     let store = world::store(&nix);
-    let (shared, one, two) = related(&nix);
-    let release = staged(&store, &one).await;
+    let (shared, one, two) = publish_related(&nix);
+    let release = resolve_and_stage(&store, &one).await;
     let hashes = store.hashes(&release.id).await.unwrap();
     assert!([&one, &shared].iter().all(|path| hashes.contains(&format!("{path} sha256:"))), "{hashes}");
     let swapped = store.stage(&Release { source: two, ..release }, &Progress::ignored()).await.unwrap_err();

@@ -67,7 +67,7 @@ impl Drop for TestNix {
 
 impl TestNix {
     pub(crate) fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("deployinator-nix-").tempdir().expect("a directory");
+        let dir = tempfile::Builder::new().prefix("deployinator-nix-").tempdir().expect("create a temporary directory");
         for relative in ["nix/store", "home", "etc", "cache"] {
             fs::create_dir_all(dir.path().join(relative)).expect("create the directory");
         }
@@ -95,7 +95,7 @@ impl TestNix {
         let public = self.path(&format!("{name}.pub"));
         let _ = fs::remove_file(&secret);
         self.run("nix-store", &["--generate-binary-cache-key", name, text(&secret), text(&public)]);
-        fs::read_to_string(public).expect("the key").trim().to_owned()
+        fs::read_to_string(public).expect("read the public key").trim().to_owned()
     }
 
     /// A Nix command that uses this store.
@@ -120,7 +120,7 @@ impl TestNix {
         let output = self.try_run(program, args);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{program} {args:?}: {stderr}");
-        String::from_utf8(output.stdout).expect("store paths").trim().to_owned()
+        String::from_utf8(output.stdout).expect("text should be UTF-8").trim().to_owned()
     }
 
     /// Builds a release with unique content, and leaves it in the store.
@@ -194,9 +194,9 @@ impl TestNix {
 
 /// The hash part of a store path, which caches use in their file names.
 pub(crate) fn hash(path: &str) -> &str {
-    path.rsplit('/').next().and_then(|name| name.split_once('-')).expect("a store path").0
+    path.rsplit('/').next().and_then(|name| name.split_once('-')).expect("store path should be valid").0
 }
 
 pub(crate) fn text(path: &Path) -> &str {
-    path.to_str().expect("a UTF-8 path")
+    path.to_str().expect("path should be UTF-8")
 }

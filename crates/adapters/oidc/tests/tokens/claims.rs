@@ -42,7 +42,7 @@ async fn claims_at_the_limits_are_accepted() {
 }
 
 #[tokio::test]
-async fn each_bad_claim_is_refused_with_its_reason() {
+async fn invalid_claims_are_rejected_with_reason() {
     let fixture = Fixture::new().await;
     for (change, expected) in [
         (json!({ "iss": null }), "`iss`"),
@@ -74,7 +74,7 @@ async fn each_bad_claim_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn each_bad_header_is_refused_with_its_reason() {
+async fn invalid_headers_are_rejected_with_reason() {
     let fixture = Fixture::new().await;
     for (change, expected) in [
         (json!({ "alg": "none" }), "RS256 or ES256"),
@@ -92,7 +92,7 @@ async fn each_bad_header_is_refused_with_its_reason() {
 }
 
 #[tokio::test]
-async fn each_bad_form_is_refused_with_its_reason() {
+async fn malformed_tokens_are_rejected_with_reason() {
     let fixture = Fixture::new().await;
     let header = Ec.header().to_string();
     let claims = fixture.claims(NOW).to_string();

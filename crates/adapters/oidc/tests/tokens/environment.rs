@@ -59,8 +59,8 @@ async fn token_request_errors_name_the_cause() {
         return assert_rejected(github_token("a:b", |cause, _| panic!("retried after {cause}")).await, &expected);
     }
     let fixture = Fixture::new().await;
-    fixture.answer("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
-    fixture.answer("/empty?v=2&audience=a%3Ab", "200 OK", "\"eyJ\"");
+    fixture.set_response("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
+    fixture.set_response("/empty?v=2&audience=a%3Ab", "200 OK", "\"eyJ\"");
     rerun("token_request_errors", &[(CASE, "id-token: write")]).await;
     for (path, secret, expected) in [
         ("/denied", "", "REQUEST_TOKEN is not set"),
@@ -101,7 +101,7 @@ async fn temporary_failures_are_retried_with_pauses() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut cases = vec![("no answer within 20 s", format!("http://{}/", silent.local_addr().unwrap()))];
     for status in ["403", "429", "500", "503"] {
-        fixture.answer(&format!("/{status}?audience=a"), &format!("{status} No"), "");
+        fixture.set_response(&format!("/{status}?audience=a"), &format!("{status} No"), "");
         cases.push((status, format!("{}/{status}", fixture.url)));
     }
     for (expected, url) in cases {

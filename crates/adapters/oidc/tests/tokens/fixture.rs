@@ -110,7 +110,7 @@ impl Fixture {
         let url = format!("{scheme}://{}", listener.local_addr().unwrap());
         let fixture = Self { verifier: Verifier::new(vec![url.clone()]), url, site: Arc::default() };
         let document = json!({ "issuer": fixture.url, "jwks_uri": format!("{}/keys", fixture.url) });
-        fixture.answer(DISCOVERY, "200 OK", document.to_string());
+        fixture.set_response(DISCOVERY, "200 OK", document.to_string());
         fixture.publish(&[Signer::Rsa.jwk(), Signer::Ec.jwk()]);
         let site = fixture.site.clone();
         tokio::spawn(async move {
@@ -128,13 +128,13 @@ impl Fixture {
         fixture
     }
 
-    pub(crate) fn answer(&self, path: &str, head: &str, body: impl AsRef<[u8]>) {
+    pub(crate) fn set_response(&self, path: &str, head: &str, body: impl AsRef<[u8]>) {
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.as_ref().len());
         self.site.lock().unwrap().responses.insert(path.to_owned(), [head.as_bytes(), body.as_ref()].concat());
     }
 
     pub(crate) fn publish(&self, keys: &[Value]) {
-        self.answer("/keys", "200 OK", json!({ "keys": keys }).to_string());
+        self.set_response("/keys", "200 OK", json!({ "keys": keys }).to_string());
     }
 
     pub(crate) fn stop_responding(&self) {

@@ -13,7 +13,7 @@ use crate::fixture::{
 };
 
 #[tokio::test]
-async fn an_issuer_that_is_not_configured_is_not_contacted() {
+async fn unconfigured_issuer_is_not_contacted() {
     let fixture = Fixture::new().await;
     let other = Fixture::new().await;
     assert_rejected(fixture.verify(&Ec.token(&other.claims(NOW)), NOW).await, "is not trusted");
@@ -70,7 +70,7 @@ async fn key_cache_expires_after_ttl_or_clock_step() {
 async fn cached_keys_outlast_an_outage_of_one_day() {
     let fixture = Fixture::new().await;
     fixture.verify_at(0, Ec).await.unwrap();
-    fixture.answer("/keys", "503 Service Unavailable", "");
+    fixture.set_response("/keys", "503 Service Unavailable", "");
     fixture.verify_at(86_399, Ec).await.unwrap();
     assert_rejected(fixture.verify_at(86_400, Ec).await, "answered 503");
     assert_eq!(fixture.requests(), 4);
@@ -110,14 +110,14 @@ async fn invalid_issuer_responses_are_rejected() {
         ("/keys", "200 OK", " ".repeat(256 * 1024 + 1), "larger than 262144 bytes"),
     ] {
         let fixture = Fixture::new().await;
-        fixture.answer(path, head, body.replace("SELF", &fixture.url));
+        fixture.set_response(path, head, body.replace("SELF", &fixture.url));
         assert_rejected(fixture.verify_at(0, Ec).await, expected);
     }
     assert_eq!(other.requests(), 0);
 }
 
 #[tokio::test]
-async fn an_unusable_key_is_skipped() {
+async fn unusable_key_is_skipped() {
     for (bad, good, change) in [
         (Rsa, Ec, json!({ "use": "enc" })),
         (Rsa, Ec, json!({ "key_ops": ["encrypt"] })),

@@ -35,7 +35,7 @@ fn variants(text: &str) -> impl Iterator<Item = Vec<u8>> {
 }
 
 #[tokio::test]
-async fn no_changed_token_is_accepted() {
+async fn mutated_tokens_are_rejected() {
     let fixture = Fixture::new().await;
     for signer in [Rsa, Ec] {
         let mut forged = 0;
@@ -49,7 +49,7 @@ async fn no_changed_token_is_accepted() {
 }
 
 #[tokio::test]
-async fn signed_claims_are_accepted_only_within_the_rules() {
+async fn mutated_claims_are_accepted_only_if_valid() {
     let fixture = Fixture::new().await;
     let mut accepted = 0;
     for bytes in variants(&fixture.claims(NOW).to_string()).take(4000) {
@@ -64,11 +64,11 @@ async fn signed_claims_are_accepted_only_within_the_rules() {
 }
 
 #[tokio::test]
-async fn no_changed_key_verifies_a_token() {
+async fn mutated_keys_fail_verification() {
     let fixture = Fixture::new().await;
     let key = Ec.jwk();
     for (day, bytes) in (0..500).zip(variants(&json!({ "keys": [key] }).to_string())) {
-        fixture.answer("/keys", "200 OK", &bytes);
+        fixture.set_response("/keys", "200 OK", &bytes);
         if fixture.verify_at(day * 86_400, Ec).await.is_ok() {
             let text = String::from_utf8_lossy(&bytes);
             assert!(["x", "y"].iter().all(|name| text.contains(&key[name].to_string())), "{text}");

@@ -20,13 +20,13 @@ struct Script {
 
 impl Script {
     fn new(body: &str) -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let program = dir.path().join("check");
         // If this process wrote it, another test's child could inherit the open file, and running it would fail.
         let mut write = std::process::Command::new("sh");
         write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&program).arg(format!("#!/bin/sh\n{body}\n"));
         assert!(write.status().unwrap().success());
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it may be executed");
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("make the script executable");
         Self { dir, program }
     }
 
@@ -53,7 +53,7 @@ impl Script {
         });
         let result = probed
             .await
-            .expect("a probe ends within its own time-out")
+            .expect("probe should finish within its timeout")
             .map_err(|failure| failure.to_string());
         result.map_err(|message| message.replace(&self.program.display().to_string(), "check"))
     }
@@ -111,7 +111,7 @@ fn own_children() -> Vec<u32> {
         let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
         parent.and_then(|text| text.trim().parse::<u32>().ok()) == Some(std::process::id())
     };
-    let entries = fs::read_dir("/proc").expect("processes can be listed");
+    let entries = fs::read_dir("/proc").expect("list processes");
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter(is_ours).collect()
 }
@@ -140,7 +140,7 @@ async fn failure_includes_last_output_line() {
 
 #[tokio::test]
 async fn spawn_errors_are_reported_as_not_run() {
-    let prober = bare();
+    let prober = default_prober();
     let run = async |program: &str| {
         let spec = ProbeSpec::Command { argv: vec![program.to_owned()], timeout: TEST_TIMEOUT };
         prober.probe(&spec, address()).await
@@ -153,19 +153,19 @@ async fn spawn_errors_are_reported_as_not_run() {
     assert_eq!(none, not_run("the command is empty"));
 }
 
-const HANGS: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & echo $! >> $DIR/pids; \
+const HANGING_SCRIPT: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & echo $! >> $DIR/pids; \
                      echo 'asks the database'; echo $$ >> $DIR/pids; wait";
 
 #[tokio::test]
 async fn timeout_kills_command_and_children() {
-    let script = Script::new(HANGS);
+    let script = Script::new(HANGING_SCRIPT);
     let mut timeout = Duration::from_millis(250);
     // On a busy machine, the script needs longer to reach the point where it hangs.
     while fs::read_to_string(script.file("pids")).unwrap_or_default().lines().count() < 3 {
         timeout *= 2;
         assert!(timeout < TEST_TIMEOUT, "the script never hangs");
         let _ = fs::remove_file(script.file("pids"));
-        let failed = script.probe(timeout).await.expect_err("it hangs");
+        let failed = script.probe(timeout).await.expect_err("probe should time out");
         assert!(
             failed.starts_with(&format!("check did not exit within {}", format_timeout(timeout))),
             "{failed}"
@@ -190,7 +190,7 @@ async fn detached_child_does_not_delay_result() {
     let script = Script::new("setsid sleep 1000 & echo $! >> $DIR/pids; echo fled; exit 4");
     assert_eq!(script.probe(TEST_TIMEOUT).await, Err("check exited with code 4: fled".into()));
     let detached = script.pids(1).await;
-    let detached = rustix::process::Pid::from_raw(detached[0].cast_signed()).expect("a process");
+    let detached = rustix::process::Pid::from_raw(detached[0].cast_signed()).expect("pid should be valid");
     let _ = rustix::process::kill_process(detached, rustix::process::Signal::KILL);
 }
 
@@ -213,7 +213,7 @@ async fn commands_run_one_at_a_time() {
 
 #[tokio::test]
 async fn cancelled_probe_cleans_up_and_unblocks_next() {
-    let script = Script::new(&format!("[ -e $DIR/pids ] && exit 0; {HANGS}"));
+    let script = Script::new(&format!("[ -e $DIR/pids ] && exit 0; {HANGING_SCRIPT}"));
     let prober = Arc::new(script.prober());
     let spec = script.spec(&[], TEST_TIMEOUT);
     let task = tokio::spawn({

@@ -21,11 +21,11 @@ impl Drop for Health {
 
 async fn health() -> Health {
     let (reporter, service) = tonic_health::server::health_reporter();
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     let serving = Server::builder().add_service(service);
     let task = tokio::spawn(async move {
-        serving.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("it serves");
+        serving.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("server should keep running");
     });
     Health { address, reporter, task }
 }
@@ -64,11 +64,11 @@ async fn unknown_service_fails() {
 
 #[tokio::test]
 async fn missing_health_service_is_reported() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     let task = tokio::spawn(async move {
         let empty = Server::builder().add_optional_service(None::<NoService>);
-        empty.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("it serves");
+        empty.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("server should keep running");
     });
     let refused = Err("gRPC health: the server does not offer grpc.health.v1.Health".to_owned());
     let probed = probe(&grpc(None, TEST_TIMEOUT), address).await;
@@ -91,8 +91,8 @@ async fn closed_port_or_http1_server_fails() {
 #[tokio::test]
 async fn unresponsive_server_times_out() {
     // The kernel accepts connections, but the server never responds.
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     let timeout = Duration::from_millis(100);
     let failure = probe(&grpc(None, timeout), address).await.expect_err("no response");
     assert!(failure.ends_with("within 100 ms"), "{failure}");

@@ -21,7 +21,7 @@ fn server(
     ends: Closes,
 ) -> JoinHandle<String> {
     tokio::spawn(async move {
-        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let (mut stream, _) = listener.accept().await.expect("accept a connection");
         if reads_request {
             read_request(&mut stream).await;
         }
@@ -33,12 +33,12 @@ fn server(
             time::sleep(Duration::from_millis(5)).await;
         }
         match ends {
-            Closes::First => "it closed first".to_owned(),
+            Closes::First => "server closed first".to_owned(),
             Closes::Last => match time::timeout(TEST_TIMEOUT, stream.read_u8())
                 .await
-                .expect("the client closes")
+                .expect("client should close the connection")
             {
-                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => "a clean end".to_owned(),
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => "clean EOF".to_owned(),
                 other => format!("{other:?}"),
             },
         }
@@ -49,7 +49,7 @@ fn server(
 async fn listen_again(address: SocketAddr) {
     let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
-        let socket = TcpSocket::new_v4().expect("a socket");
+        let socket = TcpSocket::new_v4().expect("create a socket");
         match socket.bind(address).and_then(|()| socket.listen(1)) {
             Ok(_) => return,
             Err(error) => {
@@ -61,37 +61,37 @@ async fn listen_again(address: SocketAddr) {
 }
 
 async fn listener() -> (TcpListener, SocketAddr) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a loopback port");
+    let address = listener.local_addr().expect("get the local address");
     (listener, address)
 }
 
 #[tokio::test]
 async fn port_is_reusable_whichever_side_closes_first() {
-    const KEPT: &[&str] = &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n", "\r\nwe", "ll"];
-    const OLD: &[&str] = &["HTTP/1.0 200 OK\r\n\r\n", "well"];
+    const KEEP_ALIVE: &[&str] = &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n", "\r\nwe", "ll"];
+    const HTTP_1_0: &[&str] = &["HTTP/1.0 200 OK\r\n\r\n", "well"];
     const CLOSED: &[&str] = &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
-    const NO_ANSWER: &[&str] = &["220 mail.example.org\r\n"];
+    const NOT_HTTP: &[&str] = &["220 mail.example.org\r\n"];
     let tcp = ProbeSpec::Tcp { timeout: TEST_TIMEOUT };
     for (spec, parts, ends, passes, ended) in [
-        (http("/", TEST_TIMEOUT), KEPT, Closes::Last, true, "a clean end"),
-        (http("/", TEST_TIMEOUT), OLD, Closes::First, true, "it closed first"),
-        (http("/", TEST_TIMEOUT), CLOSED, Closes::First, true, "it closed first"),
-        (http("/", TEST_TIMEOUT), NO_ANSWER, Closes::First, false, "it closed first"),
-        (tcp.clone(), &[], Closes::Last, true, "a clean end"),
-        (tcp, &[], Closes::First, true, "it closed first"),
+        (http("/", TEST_TIMEOUT), KEEP_ALIVE, Closes::Last, true, "clean EOF"),
+        (http("/", TEST_TIMEOUT), HTTP_1_0, Closes::First, true, "server closed first"),
+        (http("/", TEST_TIMEOUT), CLOSED, Closes::First, true, "server closed first"),
+        (http("/", TEST_TIMEOUT), NOT_HTTP, Closes::First, false, "server closed first"),
+        (tcp.clone(), &[], Closes::Last, true, "clean EOF"),
+        (tcp, &[], Closes::First, true, "server closed first"),
     ] {
         let (listener, address) = listener().await;
         let server = server(listener, matches!(spec, ProbeSpec::Http { .. }), parts, ends);
         let probed = probe(&spec, address).await;
         assert_eq!(probed.is_ok(), passes, "{probed:?} after {parts:?}");
-        assert_eq!(server.await.expect("it ends"), ended, "after {parts:?}");
+        assert_eq!(server.await.expect("task should not panic"), ended, "after {parts:?}");
         listen_again(address).await;
     }
 }
 
 #[tokio::test]
-async fn the_port_is_free_after_a_probe_over_grpc() {
+async fn port_is_reusable_after_grpc_probe() {
     let (listener, address) = listener().await;
     let (_reporter, service) = tonic_health::server::health_reporter();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);

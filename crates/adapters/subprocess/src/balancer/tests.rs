@@ -82,7 +82,7 @@ impl Fixture for Files {
 }
 
 #[tokio::test]
-async fn a_script_passes_the_contract() {
+async fn script_passes_the_contract() {
     contract::check(&Files::new(FILES)).await;
 }
 
@@ -155,7 +155,7 @@ async fn only_idle_hosts_reuse_in_service_result() {
 }
 
 #[tokio::test]
-async fn a_check_fails_with_cause_and_fix() {
+async fn check_fails_with_cause_and_fix() {
     for (text, expected) in [
         (
             "echo ok",

@@ -57,7 +57,7 @@ async fn all_fields_are_read() {
 }
 
 #[tokio::test]
-async fn a_launch_time_may_have_a_fraction_or_quotes() {
+async fn launch_time_may_have_a_fraction_or_quotes() {
     for launched in ["1767225600.0", "1767225600.25", "\"1767225600\""] {
         let (_script, inventory) = listing(&[&H1.replace('}', &format!(", \"launched\": {launched}}}"))]);
         assert_eq!(inventory.list().await.unwrap()[0].launched, 1_767_225_600);
@@ -65,7 +65,7 @@ async fn a_launch_time_may_have_a_fraction_or_quotes() {
 }
 
 #[tokio::test]
-async fn bad_output_terminates_no_host_and_is_a_notice() {
+async fn invalid_output_is_reported_without_terminating_hosts() {
     for (line, expected) in [
         ("", "sh lists no running hosts; correct the program, or inventory.command"),
         ("<html>", "invalid line 2: \"<html>\" is not an object like {\"host\""),
@@ -125,7 +125,7 @@ async fn cached_termination_ignores_reused_host_name() {
 }
 
 #[tokio::test]
-async fn callers_share_a_run_and_only_an_infrequent_one_waits() {
+async fn list_is_cached_and_blocks_only_when_very_stale() {
     let (script, inventory) = listing(&[H1]);
     let (first, second) = tokio::join!(inventory.list(), inventory.list());
     assert_eq!(first.unwrap(), second.unwrap());
@@ -159,7 +159,7 @@ async fn only_leader_reports_unlisted_hosts() {
 }
 
 #[tokio::test]
-async fn a_list_of_ten_thousand_hosts_is_read_whole() {
+async fn large_inventory_is_not_truncated() {
     let line = |n: u32| format!(r#"{{"host": "n{n}", "address": "10.1.{}.{}"}}"#, n / 256, n % 256);
     let (_script, inventory) = listing(&[&(0..10_000).map(line).collect::<Vec<_>>().join("\n")]);
     assert_eq!(inventory.list().await.unwrap().len(), 10_000);

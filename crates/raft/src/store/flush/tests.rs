@@ -13,7 +13,7 @@ use tokio::{sync::oneshot, time::timeout};
 use crate::{
     NodeId,
     store::{Disk, KEY_COMMITTED, KEY_VOTE, Store, log::PENDING_LIMIT},
-    testing::{Order, Tally},
+    testing::{TallyCommand, Tally},
     types::{Entry, LogId, Proposal, Types, Vote},
 };
 
@@ -27,7 +27,7 @@ fn store(disk: &Disk) -> Store {
 fn entry(index: u64) -> Entry<Tally> {
     let node: NodeId = "i-1_a".parse().unwrap();
     let leader = Vote::<Tally>::new_committed(3, node).leader_id().clone();
-    let payload = EntryPayload::Normal(Proposal(Order::Add(index)));
+    let payload = EntryPayload::Normal(Proposal(TallyCommand::Add(index)));
     RawEntry { log_id: LogId::<Tally>::new(leader, index), payload }
 }
 
@@ -36,7 +36,7 @@ async fn append(store: &mut Store, index: u64) -> Pin<Box<dyn Future<Output = io
     let (ack, flushed) = Types::<Tally>::oneshot();
     let signal = IOFlushed::<Types<Tally>>::signal(ack);
     RaftLogStorage::<Types<Tally>>::append(store, [entry(index)], signal).await.unwrap();
-    Box::pin(async move { flushed.await.expect("an answer") })
+    Box::pin(async move { flushed.await.expect("missing response") })
 }
 
 async fn with_timeout<T>(answer: impl Future<Output = T>) -> T {
@@ -62,7 +62,7 @@ async fn acknowledged_entries_survive_power_loss() {
     disk.wait_for_blocked_flush();
     assert!(
         timeout(Duration::ZERO, &mut ack).await.is_err(),
-        "it was called durable before the flush had ended"
+        "entry was acknowledged before the flush finished"
     );
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0], "unflushed data must be lost");
     disk.hold_flushes(false);
@@ -88,7 +88,7 @@ async fn writes_during_flush_join_the_next_flush() {
     });
     let seen = timeout(Duration::from_secs(30), meanwhile).await;
     disk.hold_flushes(false);
-    assert_eq!(seen.expect("it waits for the disk").unwrap(), Some((vec![0, 1, 2], Some(entry(2).log_id))));
+    assert_eq!(seen.expect("writes should not wait for the flush").unwrap(), Some((vec![0, 1, 2], Some(entry(2).log_id))));
     with_timeout(flushed).await.unwrap().unwrap();
     let mut after = store(&disk.after_power_loss());
     assert_eq!(indices(&mut after).await, [0, 1, 2]);
@@ -160,7 +160,7 @@ async fn truncate_and_purge_during_flush_persist() {
     });
     disk.hold_flushes(false);
     with_timeout(ack).await.unwrap();
-    with_timeout(cut).await.unwrap().expect("it awaits nothing").unwrap();
+    with_timeout(cut).await.unwrap().expect("future should be ready immediately").unwrap();
     assert_eq!(indices(&mut live).await, [1]);
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [1]);
 }
@@ -180,7 +180,7 @@ async fn close_lets_running_flush_finish() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn other_tasks_run_while_one_waits_for_the_disk() {
+async fn disk_write_does_not_block_other_tasks() {
     let disk = Disk::default();
     let live = store(&disk);
     disk.hold_flushes(true);

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_environment_block_keeps_its_size_and_other_variables() {
+    fn environment_block_keeps_its_size_and_other_variables() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("grubenv");
         let block = |variables: &str| format!("{:#<1024}", format!("{SIGNATURE}{variables}"));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_storage_below_grub_is_an_obstacle() {
+    fn only_storage_of_grub_directory_is_checked() {
         let devices = tempfile::tempdir().unwrap();
         for name in ["8:1", "254:0/dm", "9:0/md"] {
             fs::create_dir_all(devices.path().join(name)).unwrap();

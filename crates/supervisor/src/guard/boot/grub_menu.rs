@@ -127,7 +127,7 @@ mod tests {
     const SYSTEM: &str = "menuentry \"NixOS\" {\nlinux /k init=/old/init\n}\n";
 
     #[test]
-    fn entries_are_named_by_their_path_of_titles() {
+    fn entry_id_joins_submenu_titles() {
         let entries = Menu::parse(
             r#"function savedefault {
                  saved_entry="${chosen}"
@@ -152,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn a_title_with_the_separator_is_selected_by_its_index() {
+    fn title_with_the_separator_is_selected_by_its_index() {
         let text =
             format!("submenu \"Profile\" {{\n{SYSTEM}submenu \"> Configuration 1\" {{\n{SYSTEM}}}\n}}");
         assert_eq!(Menu::parse(&text).entries[1].id, "Profile>1>NixOS");
     }
 
     #[test]
-    fn options_that_defeat_a_trial_boot_are_named() {
+    fn options_that_prevent_trial_boot_are_reported() {
         let generations = format!("submenu \"All\" {{\n{SYSTEM}}}");
         let other = "menuentry \"Windows\" {\n}";
         for (settings, submenus, expected) in [

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_with_a_boot_counter_is_selected_by_a_pattern() {
+    fn entry_with_a_boot_counter_is_selected_by_a_pattern() {
         let text =
             "title NixOS\nlinux /EFI/k.efi\ninitrd  /EFI/i.efi\noptions init=/nix/store/a/init panic=1\n";
         for (stem, id) in [
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn other_boot_loaders_are_told_apart() {
+    fn systemd_boot_is_detected_from_loader_info() {
         let info = |name: &str| {
             [6, 0].into_iter().chain(name.encode_utf16()).flat_map(u16::to_le_bytes).collect::<Vec<_>>()
         };

@@ -42,13 +42,13 @@ impl Fixture {
         self.reader(Position::START, true)
     }
 
-    fn places(&self, lines: u64) -> Vec<(Writer, Position)> {
+    fn tail_positions(&self, lines: u64) -> Vec<(Writer, Position)> {
         last_lines(self.dir.path(), &Writer::ALL, &Filter::default(), Tail::Lines(lines)).unwrap()
     }
 }
 
 /// Reads to the end, and formats each gap and each line with its attempt number.
-fn all(reader: &mut Reader) -> Vec<String> {
+fn read_all(reader: &mut Reader) -> Vec<String> {
     let mut found = Vec::new();
     loop {
         match reader.read().unwrap() {
@@ -67,18 +67,18 @@ fn all(reader: &mut Reader) -> Vec<String> {
 fn reader_follows_attempts_in_order() {
     let fixture = Fixture::new();
     let mut reader = fixture.follow();
-    assert_eq!(all(&mut reader), [""; 0]);
+    assert_eq!(read_all(&mut reader), [""; 0]);
     let mut first = fixture.serve(1, "one\n");
-    assert_eq!(all(&mut reader), ["1: one"]);
+    assert_eq!(read_all(&mut reader), ["1: one"]);
     first.write_all(b"two\nthr").unwrap();
-    assert_eq!(all(&mut reader), ["1: two"]);
+    assert_eq!(read_all(&mut reader), ["1: two"]);
     first.write_all(b"ee\nlast words").unwrap();
     drop(fixture.begin(Writer::Migration, 2, 2, "b"));
-    assert_eq!(all(&mut reader), ["1: three"]);
+    assert_eq!(read_all(&mut reader), ["1: three"]);
     fixture.serve(3, "four\n");
-    assert_eq!(all(&mut reader), ["1: last words", "3: four"]);
+    assert_eq!(read_all(&mut reader), ["1: last words", "3: four"]);
     assert_eq!(
-        all(&mut fixture.reader(Position::START, false)),
+        read_all(&mut fixture.reader(Position::START, false)),
         ["1: one", "1: two", "1: three", "1: last words", "3: four"]
     );
 }
@@ -101,10 +101,10 @@ fn reader_resumes_from_any_position() {
             Read::AtEnd => break,
         }
     }
-    let whole = all(&mut fixture.follow());
+    let whole = read_all(&mut fixture.follow());
     assert_eq!(whole.len(), 5);
     for (read, place) in next.into_iter().enumerate() {
-        assert_eq!(all(&mut fixture.reader(place, true)), whole[read..], "from {place:?}");
+        assert_eq!(read_all(&mut fixture.reader(place, true)), whole[read..], "from {place:?}");
     }
 }
 
@@ -162,7 +162,7 @@ fn filter_selects_release_and_attempt() {
         let wanted = Filter { release: release.map(str::to_owned), attempt, ..Filter::default() };
         let mut reader =
             Reader::new(fixture.dir.path(), Writer::Service, wanted, Position::START, false).unwrap();
-        all(&mut reader)
+        read_all(&mut reader)
     };
     assert_eq!(read(Some("dir-a"), None), ["1: x", "2: x"]);
     assert_eq!(read(None, Some(2)), ["2: x"]);
@@ -177,24 +177,24 @@ fn trimmed_output_is_a_gap_of_known_size() {
     let lines =
         |range: std::ops::Range<u32>| -> String { range.map(|n| format!("line {n:095}\n")).collect() };
     file.write_all(lines(0..10).as_bytes()).unwrap();
-    assert_eq!(all(&mut reader).len(), 10);
+    assert_eq!(read_all(&mut reader).len(), 10);
     let place = reader.place();
     file.write_all(lines(10..2000).as_bytes()).unwrap();
     let kept = fixture.logs.trim(100_000).unwrap();
     assert!((50_000..55_000).contains(&kept), "{kept}");
     let mut resumed = fixture.reader(place, true);
-    let found = all(&mut reader);
-    assert_eq!(found, all(&mut resumed), "another reader sees the same");
+    let found = read_all(&mut reader);
+    assert_eq!(found, read_all(&mut resumed), "another reader sees the same");
     assert_eq!(found[0], format!("gap Some({})", 202_000 - kept - 1010));
     assert_eq!(found.last().unwrap(), &format!("1: line {:095}", 1999));
     let first: u32 = found[1].trim_start_matches("1: line ").parse().unwrap();
     assert_eq!(found.len() - 1, (2000 - first) as usize, "nothing is missing after the gap");
     assert_eq!(u64::from(first), (202_000 - kept) / 101 + 1, "a line that is whole is shown");
     // A tail reports the gap only if it reaches into the trimmed part.
-    let last = fixture.places(3);
+    let last = fixture.tail_positions(3);
     assert_eq!(last[0].1, Position { attempt: 1, offset: 101 * 1997 });
-    let mut whole = fixture.reader(fixture.places(5000)[0].1, false);
-    assert_eq!(all(&mut whole)[0], format!("gap Some({})", 202_000 - kept));
+    let mut whole = fixture.reader(fixture.tail_positions(5000)[0].1, false);
+    assert_eq!(read_all(&mut whole)[0], format!("gap Some({})", 202_000 - kept));
 }
 
 #[test]
@@ -250,12 +250,12 @@ fn trim_by_copy_is_a_gap_of_unknown_size() {
     let mut reader = fixture.follow();
     let text: String = (0..1000).map(|n| format!("{n:099}\n")).collect();
     file.write_all(text.as_bytes()).unwrap();
-    assert_eq!(all(&mut reader).len(), 1000);
+    assert_eq!(read_all(&mut reader).len(), 1000);
     let path = fixture.dir.path().join("logs/serve-1.1-0000000001.log");
     let open = OpenOptions::new().read(true).write(true).open(&path).unwrap();
     trim::copy_tail(&path, &open, 950).unwrap();
     file.write_all(b"on\n").unwrap();
-    let found = all(&mut reader);
+    let found = read_all(&mut reader);
     assert_eq!((found[0].as_str(), found.len()), ("gap None", 11));
     assert_eq!(found[1], format!("1: {:099}", 991));
     assert_eq!(found[10], "1: on");
@@ -267,17 +267,17 @@ fn pruned_attempts_are_a_gap() {
     fixture.serve(1, "one\ntwo\n");
     let place = Position { attempt: 1, offset: 4 };
     let mut live = fixture.follow();
-    assert_eq!(all(&mut live).len(), 2);
+    assert_eq!(read_all(&mut live).len(), 2);
     for number in 2..20 {
         fixture.serve(number, &format!("attempt {number}\n"));
     }
     let rest: Vec<String> = std::iter::once("gap None".to_owned())
         .chain((12..20).map(|number| format!("{number}: attempt {number}")))
         .collect();
-    assert_eq!(all(&mut live), rest, "live reader");
-    assert_eq!(all(&mut fixture.reader(place, true)), rest, "resumed reader");
+    assert_eq!(read_all(&mut live), rest, "live reader");
+    assert_eq!(read_all(&mut fixture.reader(place, true)), rest, "resumed reader");
     assert_eq!(
-        all(&mut fixture.follow()),
+        read_all(&mut fixture.follow()),
         rest[1..],
         "a new reader sees no gap"
     );
@@ -289,21 +289,21 @@ fn partial_line_is_emitted_after_idle_polls() {
     let mut file = fixture.serve(1, "prompt> ");
     let mut reader = fixture.follow();
     for _ in 1..PARTIAL_LINE_POLLS {
-        assert_eq!(all(&mut reader), [""; 0]);
+        assert_eq!(read_all(&mut reader), [""; 0]);
     }
-    assert_eq!(all(&mut reader), ["1: prompt> "]);
+    assert_eq!(read_all(&mut reader), ["1: prompt> "]);
     let place = reader.place();
     file.write_all(b"yes\nnext\n").unwrap();
-    assert_eq!(all(&mut reader), ["1: yes continued", "1: next"]);
-    assert_eq!(all(&mut fixture.reader(place, true)), ["1: yes continued", "1: next"]);
+    assert_eq!(read_all(&mut reader), ["1: yes continued", "1: next"]);
+    assert_eq!(read_all(&mut fixture.reader(place, true)), ["1: yes continued", "1: next"]);
     // A partial line is held back while it keeps growing.
     file.write_all(b"a").unwrap();
     for _ in 0..3 * PARTIAL_LINE_POLLS {
-        assert_eq!(all(&mut reader), [""; 0]);
+        assert_eq!(read_all(&mut reader), [""; 0]);
         file.write_all(b"a").unwrap();
     }
     // A reader that is not following returns the partial line immediately.
-    let found = all(&mut fixture.reader(Position::START, false));
+    let found = read_all(&mut fixture.reader(Position::START, false));
     assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
 }
 
@@ -314,10 +314,10 @@ fn long_lines_are_cut_and_invalid_utf8_replaced() {
     let mut reader = fixture.follow();
     file.write_all(&[b'x'; 100_000]).unwrap();
     let cut = format!("1: {} cut", "x".repeat(LINE_LIMIT_BYTES));
-    assert_eq!(all(&mut reader), std::slice::from_ref(&cut), "at once, though it has not ended");
+    assert_eq!(read_all(&mut reader), std::slice::from_ref(&cut), "long line should be emitted before its newline");
     file.write_all(b"xx\nfine \xff\n").unwrap();
-    assert_eq!(all(&mut reader), ["1: fine \u{fffd}"]);
-    assert_eq!(all(&mut fixture.reader(Position::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
+    assert_eq!(read_all(&mut reader), ["1: fine \u{fffd}"]);
+    assert_eq!(read_all(&mut fixture.reader(Position::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
 }
 
 #[test]
@@ -327,18 +327,18 @@ fn non_following_reader_stops_at_initial_end() {
     let mut reader = fixture.reader(Position::START, false);
     file.write_all(b"two\n").unwrap();
     fixture.serve(2, "three\n");
-    assert_eq!(all(&mut reader), ["1: one"]);
+    assert_eq!(read_all(&mut reader), ["1: one"]);
     let nothing = Fixture::new();
     let mut reader = nothing.reader(Position::START, false);
     nothing.serve(1, "one\n");
-    assert_eq!(all(&mut reader), [""; 0]);
+    assert_eq!(read_all(&mut reader), [""; 0]);
 }
 
 #[test]
-fn the_last_lines_are_those_of_the_newest_attempts() {
+fn last_lines_spans_attempts_newest_first() {
     let fixture = Fixture::new();
     assert_eq!(
-        fixture.places(10),
+        fixture.tail_positions(10),
         [(Writer::Service, Position::START), (Writer::Migration, Position::START)]
     );
     fixture.serve(1, "1\n2\n3\n");
@@ -356,7 +356,7 @@ fn the_last_lines_are_those_of_the_newest_attempts() {
         (9, at(1, 0), at(2, 0)),
     ] {
         let wanted = [(Writer::Service, serve), (Writer::Migration, migrate)];
-        assert_eq!(fixture.places(lines), wanted, "{lines} lines");
+        assert_eq!(fixture.tail_positions(lines), wanted, "{lines} lines");
     }
     let one = last_lines(
         fixture.dir.path(),

@@ -80,7 +80,7 @@ impl Log {
 }
 
 #[test]
-fn the_stored_format_does_not_change() {
+fn stored_format_does_not_change() {
     let mark = Mark { end: 0x0102, at_ms: 0x0003_0405, precision: Precision::Estimated };
     assert_eq!(mark.encode(), [2, 1, 0, 0, 0, 0, 5, 4, 3, 0, 0, 0, 2, 84, 97, 124]);
 }
@@ -175,7 +175,7 @@ fn trimming_keeps_exact_times_and_gap_range() {
 }
 
 #[test]
-fn very_many_short_lines_get_coarser_times_within_the_limit() {
+fn timestamps_are_coarsened_to_fit_size_limit() {
     let mut log = Log::with(&[]);
     for secs in 1..=5000 {
         log.write(secs, "\n");

@@ -57,7 +57,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_state_is_certain_one_check_after_the_threshold() {
+fn state_changes_one_check_after_threshold() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.admitted(0.), Progress::Unchecked { admitted: true });
     fixture.checks(1, true, &[0., 1.]);
@@ -87,7 +87,7 @@ fn single_failed_check_is_tolerated() {
 }
 
 #[test]
-fn a_burst_of_checks_does_not_shorten_a_drain() {
+fn burst_of_checks_does_not_shorten_a_drain() {
     let mut fixture = Fixture::new();
     fixture.checks(1, false, &[0., 0.1, 0.2, 0.3, 1.9]);
     assert_eq!(fixture.draining(1.9), Progress::Falling);
@@ -154,7 +154,7 @@ fn unlisted_clients_do_not_affect_a_drain() {
 }
 
 #[test]
-fn only_a_lasting_slower_interval_is_reported() {
+fn only_consistently_slow_checks_are_reported() {
     let mut fixture = Fixture::new();
     fixture.checks(1, true, &[0., 1., 2., 3., 4., 5., 6., 7., 8., 11.]);
     assert_eq!(fixture.coverage(11.).slow, BTreeMap::new());
@@ -163,7 +163,7 @@ fn only_a_lasting_slower_interval_is_reported() {
 }
 
 #[test]
-fn a_drain_waits_for_a_stalled_balancer_despite_fast_checks() {
+fn drain_waits_for_a_stalled_balancer_despite_fast_checks() {
     let mut fixture = Fixture::new();
     fixture.settings.interval = Duration::from_millis(200);
     fixture.checks(1, true, &[0.0, 0.2, 0.4]);

@@ -93,7 +93,7 @@ async fn relay(listener: UnixListener, responder: PathBuf, fault: Arc<Mutex<Opti
 }
 
 #[tokio::test]
-async fn the_responder_keeps_the_balancer_contract() {
+async fn responder_satisfies_balancer_contract() {
     let fixture = Fixture::new().await;
     let _checker = fixture.checker([127, 0, 0, 1], true);
     eventually("checks arrive", async || fixture.client().check(&fixture.targets()[0]).await.is_ok()).await;

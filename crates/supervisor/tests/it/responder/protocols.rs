@@ -11,7 +11,7 @@ const BALANCER: [u8; 4] = [127, 0, 0, 2];
 const UNLISTED: [u8; 4] = [127, 0, 0, 3];
 
 #[tokio::test]
-async fn a_proxy_header_is_skipped_and_its_addresses_are_ignored() {
+async fn proxy_header_is_skipped_and_its_addresses_are_ignored() {
     let mut fixture = Fixture::new().await;
     fixture.options.settings.from = vec![(BALANCER.into(), 32)];
     let client = fixture.client();

@@ -30,7 +30,7 @@ async fn endless(pause: Duration, limits: Limits) -> Result<Response, Error> {
 }
 
 #[tokio::test]
-async fn the_connect_limit_covers_the_lookup_and_the_handshake() {
+async fn connect_limit_covers_the_lookup_and_the_handshake() {
     let fixture = Fixture::new();
     let (_silent, port) = fixture.listen().await;
     for url in ["http://slow.test/".to_owned(), format!("https://files.test:{port}/")] {
@@ -54,7 +54,7 @@ async fn silent_server_exceeds_the_first_byte_limit_or_the_total() {
 }
 
 #[tokio::test]
-async fn a_body_is_streamed_until_it_stalls() {
+async fn body_is_streamed_until_it_stalls() {
     let limit = Duration::from_secs(1);
     let mut response =
         endless(Duration::from_secs(60), Limits { stall: Some(limit), ..LIMITS }).await.unwrap();
@@ -63,7 +63,7 @@ async fn a_body_is_streamed_until_it_stalls() {
 }
 
 #[tokio::test]
-async fn only_the_total_ends_a_body_that_keeps_arriving() {
+async fn trickling_body_hits_only_total_timeout() {
     let each = Some(Duration::from_secs(2));
     let total = Duration::from_secs(3);
     let limits =
@@ -73,7 +73,7 @@ async fn only_the_total_ends_a_body_that_keeps_arriving() {
 }
 
 #[tokio::test]
-async fn the_size_limit_is_exact() {
+async fn size_limit_is_exact() {
     let fixture = Fixture::new();
     let url = fixture.serve(None, &[ok("12345")]).await.url("http://files.test", "/");
     for (limit, expected) in [(5, Ok(b"12345".to_vec())), (4, Err(Error::TooLarge(4)))] {

@@ -41,7 +41,7 @@ async fn https_is_tunnelled_and_each_side_sees_only_its_own_credentials() {
 }
 
 #[tokio::test]
-async fn a_refusal_names_the_proxy() {
+async fn proxy_auth_error_includes_proxy_address() {
     let fixture = Fixture::new();
     let proxy = fixture.serve(None, &["HTTP/1.1 407 No\r\ncontent-length: 0\r\n\r\n".to_owned()]).await;
     let client = fixture.client_with_proxy(&proxy.url("http://proxy.test", ""));
@@ -80,7 +80,7 @@ async fn loopback_and_direct_clients_bypass_the_proxy() {
 }
 
 #[tokio::test]
-async fn the_credentials_of_a_proxy_do_not_follow_a_redirect() {
+async fn redirect_does_not_leak_proxy_credentials() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("direct")]).await;
     let proxy = fixture.serve(None, &[redirect(302, &server.url("http://127.0.0.1", "/"))]).await;

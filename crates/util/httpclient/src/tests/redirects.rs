@@ -25,7 +25,7 @@ async fn redirects_are_followed_up_to_the_limit() {
 }
 
 #[tokio::test]
-async fn http_may_lead_to_https_but_not_back() {
+async fn redirect_allows_https_upgrade_but_not_downgrade() {
     let fixture = Fixture::new();
     let last = fixture.serve(None, &[ok("")]).await;
     let secure = fixture.serve(fixture.tls(), &[redirect(302, &last.url("http://files.test", "/"))]).await;
@@ -36,7 +36,7 @@ async fn http_may_lead_to_https_but_not_back() {
 }
 
 #[tokio::test]
-async fn headers_stay_with_their_origin() {
+async fn cross_origin_redirect_drops_headers() {
     let fixture = Fixture::new();
     let other = fixture.serve(None, &[redirect(302, "/d"), ok("end")]).await;
     let elsewhere = other.url("http://files.test", "/c");
@@ -49,7 +49,7 @@ async fn headers_stay_with_their_origin() {
 }
 
 #[tokio::test]
-async fn range_follows_every_redirect_and_a_known_tag_follows_none() {
+async fn redirect_keeps_range_and_drops_if_none_match() {
     let fixture = Fixture::new();
     let other = fixture.serve(None, &[ok("")]).await;
     let first = fixture
@@ -95,7 +95,7 @@ async fn policy_can_strip_headers_or_refuse_before_lookup() {
 }
 
 #[tokio::test]
-async fn a_body_is_sent_again_only_to_the_same_origin() {
+async fn body_is_sent_again_only_to_the_same_origin() {
     let fixture = Fixture::new();
     let client = fixture.client().follow_redirects(1);
     for (method, status, next) in [
@@ -128,7 +128,7 @@ async fn link_local_redirect_is_refused_before_connecting() {
 }
 
 #[tokio::test]
-async fn the_name_of_a_redirect_is_resolved_only_once() {
+async fn redirect_host_is_resolved_only_once() {
     let fixture = Fixture::new();
     let other = fixture.serve(None, &[ok("")]).await;
     let server = fixture.serve(None, &[redirect(302, &other.url("http://other.test", "/"))]).await;

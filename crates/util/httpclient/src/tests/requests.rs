@@ -45,7 +45,7 @@ async fn https_works_with_tls_1_2_and_1_3() {
 }
 
 #[tokio::test]
-async fn a_certificate_needs_a_trusted_issuer_and_the_right_name() {
+async fn certificate_needs_a_trusted_issuer_and_the_right_name() {
     let fixture = Fixture::new();
     for (tls, host, cause) in [
         (Fixture::new().tls(), "https://files.test", "invalid peer certificate"),
@@ -59,7 +59,7 @@ async fn a_certificate_needs_a_trusted_issuer_and_the_right_name() {
 }
 
 #[tokio::test]
-async fn a_truncated_body_is_an_error() {
+async fn truncated_body_is_an_error() {
     let fixture = Fixture::new();
     let server = fixture.serve(None, &[ok("hello").replace("hello", "he")]).await;
     let error = get(&fixture.client(), &server.url("http://files.test", "/")).await.unwrap_err();

@@ -4,13 +4,13 @@ use serde_json::json;
 
 use crate::{Config, Directory, User};
 
-fn words(text: &str) -> Vec<String> {
+fn args(text: &str) -> Vec<String> {
     text.split_whitespace().map(str::to_owned).collect()
 }
 
 /// The encoding is a part of release ids, so it must never change.
 #[test]
-fn the_configuration_has_one_encoding() {
+fn config_encoding_is_stable() {
     let config = json!({
         "Env": ["B=1", "A=x=y", "B=2", "UNSET"], "Entrypoint": [""], "Cmd": ["run"], "WorkingDir": "app/", "User": "1:2",
         "ExposedPorts": { "8080/tcp": {}, "53/udp": {}, "81": {} }, "Volumes": null, "StopSignal": "quit",
@@ -27,28 +27,28 @@ fn the_configuration_has_one_encoding() {
 }
 
 #[test]
-fn a_command_replaces_cmd_or_else_the_entry_point() {
+fn command_replaces_cmd_or_else_the_entry_point() {
     for (entrypoint, cmd, own, with_command) in [
         ("", "serve", "serve", "migrate"),
         ("wrap", "serve", "wrap serve", "wrap migrate"),
         ("app", "", "app", "migrate"),
         ("sh -c app", "unused", "sh -c app unused", "migrate"),
     ] {
-        let config = Config { entrypoint: words(entrypoint), cmd: words(cmd), ..Config::default() };
-        assert_eq!(config.argv(None, None), words(own));
-        assert_eq!(config.argv(None, Some(&words("migrate"))), words(with_command));
-        assert_eq!(config.argv(Some(&words("env")), Some(&words("migrate"))), words("env migrate"));
+        let config = Config { entrypoint: args(entrypoint), cmd: args(cmd), ..Config::default() };
+        assert_eq!(config.argv(None, None), args(own));
+        assert_eq!(config.argv(None, Some(&args("migrate"))), args(with_command));
+        assert_eq!(config.argv(Some(&args("env")), Some(&args("migrate"))), args("env migrate"));
     }
 }
 
 #[test]
 fn docker_argv_keeps_entry_point() {
     for cmd in ["", "serve"] {
-        let config = Config { entrypoint: words("wrap"), cmd: words(cmd), ..Config::default() };
-        assert_eq!(config.docker_argv(None, None), [words("wrap"), words(cmd)].concat());
-        assert_eq!(config.docker_argv(None, Some(&words("migrate"))), words("wrap migrate"));
-        assert_eq!(config.docker_argv(Some(&words("env")), None), words("env"));
-        assert_eq!(config.docker_argv(Some(&[]), Some(&words("migrate"))), words("migrate"));
+        let config = Config { entrypoint: args("wrap"), cmd: args(cmd), ..Config::default() };
+        assert_eq!(config.docker_argv(None, None), [args("wrap"), args(cmd)].concat());
+        assert_eq!(config.docker_argv(None, Some(&args("migrate"))), args("wrap migrate"));
+        assert_eq!(config.docker_argv(Some(&args("env")), None), args("env"));
+        assert_eq!(config.docker_argv(Some(&[]), Some(&args("migrate"))), args("migrate"));
     }
 }
 
@@ -61,13 +61,13 @@ fn only_shell_form_ignores_arguments() {
         ("sh -c", false),
         ("nginx -c file", false),
     ] {
-        let config = Config { entrypoint: words(entrypoint), ..Config::default() };
+        let config = Config { entrypoint: args(entrypoint), ..Config::default() };
         assert_eq!(config.ignores_arguments(), expected, "{entrypoint}");
     }
 }
 
 #[test]
-fn a_user_is_found_in_the_images_own_files() {
+fn user_is_resolved_from_image_passwd_and_group() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("etc")).unwrap();
     fs::write(dir.path().join("etc/passwd"), "root:x:0:0::/root:/bin/sh\napp:x:1000:100::/app:/bin/sh\n")

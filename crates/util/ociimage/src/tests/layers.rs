@@ -26,7 +26,7 @@ fn files(names: &str) -> Layer {
 }
 
 #[test]
-fn a_whiteout_hides_only_what_lower_layers_have() {
+fn whiteout_affects_only_lower_layers() {
     for (upper, expected) in [
         ("a/.wh.b", "a a-b a/d"),
         (".wh.a", "a-b"),
@@ -51,7 +51,7 @@ fn links_resolve_inside_the_image() {
 }
 
 #[test]
-fn a_directory_replaces_a_link_and_keeps_a_directory() {
+fn directory_replaces_link_but_merges_with_directory() {
     let lower = || files("real/kept").link("named", "real");
     let upper =
         Layer::default().folder("named", 0o700).file("named/.wh..wh..opq", 0, "").folder("real", 0o700);
@@ -59,7 +59,7 @@ fn a_directory_replaces_a_link_and_keeps_a_directory() {
 }
 
 #[test]
-fn a_hard_link_keeps_the_content_that_its_target_had() {
+fn hard_link_keeps_content_when_target_is_replaced() {
     let linked = Layer::default().special(EntryType::Link, "second", "./first");
     let tree = merge([Layer::default().file("first", 0o4755, "one"), linked, files("first")]).unwrap();
     let [(_, first), (_, second)] = tree.entries().collect::<Vec<_>>()[..] else { panic!("{tree:?}") };
@@ -69,7 +69,7 @@ fn a_hard_link_keeps_the_content_that_its_target_had() {
 }
 
 #[test]
-fn an_invalid_layer_is_refused() {
+fn invalid_layer_is_refused() {
     let special = |kind, target| Layer::default().special(kind, "a", target);
     for (layer, problem) in [
         (files("../a"), "leads out of the image's root"),
@@ -88,14 +88,14 @@ fn an_invalid_layer_is_refused() {
         (files(&"a".repeat(2 << 20)), "too much metadata"),
     ] {
         let found = merge([layer]).unwrap_err();
-        assert!(found.contains(problem), "{found:.200} does not say {problem}");
+        assert!(found.contains(problem), "{found:.200} does not contain {problem}");
     }
     let cut = Layer::default().file("a", 0, [0; 2000]).finish()[..1000].to_vec();
     assert!(Tree::default().add_layer(Cursor::new(cut)).unwrap_err().contains("is truncated"));
 }
 
 #[test]
-fn an_image_has_a_bounded_number_of_entries() {
+fn image_has_a_bounded_number_of_entries() {
     let deep = |layer: Layer, number| layer.file(&format!("{number}/{}f", "d/".repeat(250)), 0, "");
     let problem = merge([(0..2000).fold(Layer::default(), deep)]).unwrap_err();
     assert!(problem.contains("more than 500000 files and directories"), "{problem:.200}");

@@ -48,7 +48,7 @@ fn nested_index_yields_the_platform_and_never_an_attestation() {
 }
 
 #[test]
-fn one_of_several_images_needs_its_name() {
+fn layout_with_several_images_requires_tag() {
     let dir = tempfile::tempdir().unwrap();
     let add =
         |name| fake::named(image("amd64", name).add_to(dir.path()), &format!("example.com/{name}:latest"));
@@ -81,7 +81,7 @@ fn blob_must_exist_inside_the_layout_and_match_its_digest() {
 }
 
 #[test]
-fn dockers_own_manifest_is_used_if_its_index_is_empty() {
+fn empty_index_falls_back_to_docker_manifest() {
     let dir = tempfile::tempdir().unwrap();
     let descriptor = image("amd64", "a").add_to(dir.path());
     let manifest: Value =
@@ -94,7 +94,7 @@ fn dockers_own_manifest_is_used_if_its_index_is_empty() {
 }
 
 #[test]
-fn a_directory_release_is_no_layout() {
+fn directory_release_is_not_detected_as_layout() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("manifest.json"), r#"{ "name": "a web application" }"#).unwrap();
     assert!(!is_layout(dir.path()));

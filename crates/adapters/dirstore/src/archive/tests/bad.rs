@@ -51,7 +51,7 @@ async fn escaping_paths_and_special_files_are_rejected() {
     for (entries, expected) in cases {
         let archive =
             archive_with(|tar| entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b"")));
-        let error = fixture.refusal(&fixture.origin.put(archive)).await;
+        let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
         assert!(error.contains(expected), "{error}, expected {expected}");
         assert_eq!(fixture.unfinished(), [""; 0], "{expected}");
     }
@@ -66,7 +66,7 @@ async fn hard_link_is_unpacked_as_copy() {
     let archive = archive_with(|tar| add(tar, "bin/migrate", EntryType::Link, "bin/serve", b""));
     let release = fixture.resolve(&fixture.origin.put(archive)).await;
     assert!(release.migrates);
-    fixture.store.stage(&release, &Progress::ignored()).await.expect("release is staged");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("release should be staged");
     fixture.store.verify(&release.id).await.expect("verify");
 }
 
@@ -78,7 +78,7 @@ async fn decompression_bombs_are_rejected_early() {
     let source = fixture.origin.put(archive.clone());
     for no_length in [false, true] {
         fixture.origin.lock().no_length = no_length;
-        let error = fixture.refusal(&source).await;
+        let error = fixture.resolve_error(&source).await;
         assert!(
             error.contains("unpacks to more than 100 times that size, which could fill the disk"),
             "{error}"
@@ -86,13 +86,13 @@ async fn decompression_bombs_are_rejected_early() {
     }
     // A 20 MiB file name.
     let archive = archive_with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
-    let error = fixture.refusal(&fixture.origin.put(archive)).await;
+    let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert!(error.contains("too much metadata between two files"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
     let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let fixture = TestStore::with_limits(few);
     let archive = archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
-    let error = fixture.refusal(&fixture.origin.put(archive)).await;
+    let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert_eq!(error, "contains more than 3 files and directories");
 }
 
@@ -104,20 +104,20 @@ async fn truncated_or_mismatched_archive_is_rejected() {
     let put =
         |bytes: &[u8]| drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()));
     put(&whole[..whole.len() / 2]);
-    let error = fixture.refusal(&source).await;
+    let error = fixture.resolve_error(&source).await;
     assert!(error.starts_with("its SHA-256 is ") && error.contains("the upload is incomplete"), "{error}");
     put(&packed(&fixture.release()));
-    let error = fixture.refusal(&source).await;
+    let error = fixture.resolve_error(&source).await;
     assert!(error.contains("or it is a different archive"), "{error}");
     // The digest matches, because the archive was truncated before it was hashed.
-    let error = fixture.refusal(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
+    let error = fixture.resolve_error(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
     assert_eq!(error, "it is truncated");
-    let error = fixture.refusal(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
+    let error = fixture.resolve_error(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
     assert!(error.starts_with("it is damaged or not a .tar.zst"), "{error}");
-    let error = fixture.refusal("https://releases.example/web.tar.zst").await;
+    let error = fixture.resolve_error("https://releases.example/web.tar.zst").await;
     assert!(error.starts_with("its SHA-256 is unknown"), "{error}");
     let digest = "0".repeat(64);
-    let error = fixture.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
+    let error = fixture.resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
     assert!(error.starts_with("its address contains a signature"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
 }

@@ -36,24 +36,24 @@ async fn gzip_checksum_digest_and_limits_are_enforced() {
     let whole = gzip(&tar_of(&root));
     let mut wrong_checksum = whole.clone();
     wrong_checksum[whole.len() - 8] ^= 1;
-    assert!(fixture.refusal(&fixture.origin.put(wrong_checksum)).await.starts_with("it is damaged"));
-    assert!(fixture.refusal(&fixture.origin.put(whole[..5000].to_vec())).await.contains("truncated"));
+    assert!(fixture.resolve_error(&fixture.origin.put(wrong_checksum)).await.starts_with("it is damaged"));
+    assert!(fixture.resolve_error(&fixture.origin.put(whole[..5000].to_vec())).await.contains("truncated"));
 
     // Trailing data must not bypass the digest check.
     let source = fixture.origin.put(whole.clone());
     let swapped = [gzip(&tar_of(&fixture.release())), vec![0; 9 << 20]].concat();
     fixture.origin.lock().archives.insert(source.clone(), swapped.into());
-    assert!(fixture.refusal(&source).await.starts_with("its SHA-256 is"));
+    assert!(fixture.resolve_error(&source).await.starts_with("its SHA-256 is"));
 
     fs::write(root.join("zeros"), vec![0; 16 << 20]).unwrap();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&tar_of(&root)).unwrap();
-    assert!(fixture.refusal(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times"));
+    assert!(fixture.resolve_error(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times"));
     assert_eq!(fixture.unfinished(), [""; 0]);
 }
 
 #[tokio::test]
-async fn a_single_executable_becomes_bin_serve() {
+async fn single_executable_becomes_bin_serve() {
     let fixture = TestStore::new();
     for program in [fs::read("/bin/sh").unwrap(), b"#!/bin/sh\nexec sleep 9\n".to_vec()] {
         let root = fixture.release();
@@ -74,7 +74,7 @@ async fn a_single_executable_becomes_bin_serve() {
 }
 
 #[tokio::test]
-async fn a_download_continues_at_a_mirror_with_another_tag() {
+async fn download_resumes_from_mirror_with_different_etag() {
     let fixture = TestStore::new();
     let source = fixture.origin.put(packed(&fixture.release()));
     fixture.origin.lock().has_mirrors = true;
@@ -84,23 +84,23 @@ async fn a_download_continues_at_a_mirror_with_another_tag() {
 }
 
 #[tokio::test]
-async fn a_replacement_of_the_same_size_is_found_by_the_digest() {
+async fn digest_detects_same_size_replacement() {
     let fixture = TestStore::new();
     let program = |filler| [&b"#!"[..], &[filler; 5000]].concat();
     let source = fixture.origin.put(program(b'a'));
     fixture.origin.lock().replacement = Some(program(b'b').into());
     fixture.origin.lock().cuts = [2500].into();
-    assert!(fixture.refusal(&source).await.contains("replaced during the download"));
+    assert!(fixture.resolve_error(&source).await.contains("replaced during the download"));
 }
 
 #[tokio::test]
-async fn an_encoding_is_named_only_if_the_content_is_wrong() {
+async fn content_encoding_is_reported_only_on_digest_mismatch() {
     let fixture = TestStore::new();
     fixture.origin.lock().encoding = Some("gzip".into());
     fixture.resolve(&fixture.origin.put(gzip(&tar_of(&fixture.release())))).await;
-    assert!(!fixture.refusal(&fixture.origin.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
+    assert!(!fixture.resolve_error(&fixture.origin.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
     let archive = packed(&fixture.release());
     let source = fixture.origin.put(archive.clone());
     fixture.origin.lock().archives.insert(source.clone(), gzip(&archive).into());
-    assert!(fixture.refusal(&source).await.contains("Content-Encoding \"gzip\""));
+    assert!(fixture.resolve_error(&source).await.contains("Content-Encoding \"gzip\""));
 }

@@ -41,7 +41,7 @@ impl TestStore {
 }
 
 #[tokio::test]
-async fn an_image_has_one_id_from_an_archive_and_from_a_layout() {
+async fn archive_and_layout_produce_same_image_id() {
     let host = TestStore::new();
     let mut image = image("one");
     image.layers.push(base());
@@ -84,7 +84,7 @@ async fn damaged_layer_is_detected_and_not_reused() {
 }
 
 #[tokio::test]
-async fn a_layer_under_another_name_is_not_staged() {
+async fn layer_with_mismatched_digest_is_not_staged() {
     let host = TestStore::new();
     let (_, staged) = host.stage_image(&image("one")).await;
     let forged = host.folder.path().join("forged");
@@ -98,12 +98,12 @@ async fn a_layer_under_another_name_is_not_staged() {
 }
 
 #[tokio::test]
-async fn a_wrong_or_oversized_layer_is_refused() {
+async fn wrong_or_oversized_layer_is_refused() {
     let host = TestStore::with_limits(Limits { bytes: 100_000, reserve_bytes: 0, ..Limits::default() });
     let mut changed = image("one").saved();
     let at = changed.windows(7).position(|bytes| bytes == b"a shell").unwrap();
     changed[at] = b'A';
-    assert!(host.refusal(&host.origin.put(changed)).await.contains("does not match its digest"));
+    assert!(host.resolve_error(&host.origin.put(changed)).await.contains("does not match its digest"));
 
     let mut large = image("one");
     let layout = host.folder.path().join("layout");
@@ -111,13 +111,13 @@ async fn a_wrong_or_oversized_layer_is_refused() {
     large.write_layout(&layout);
     let mut archive = tar::Builder::new(Vec::new());
     archive.append_dir_all(".", &layout).unwrap();
-    let problem = host.refusal(&host.origin.put(archive.into_inner().unwrap())).await;
+    let problem = host.resolve_error(&host.origin.put(archive.into_inner().unwrap())).await;
     assert!(problem.starts_with("the uncompressed image contains more than"), "{problem}");
     assert_eq!(host.unfinished(), [""; 0]);
 }
 
 #[tokio::test]
-async fn an_image_that_cannot_run_is_refused() {
+async fn image_that_cannot_run_is_refused() {
     let host = TestStore::new();
     let service = "version = 1\n[service.web]\n";
     let cases: [(Value, String, &str); 14] = [
@@ -159,13 +159,13 @@ async fn an_image_that_cannot_run_is_refused() {
             "#!/bin/sh\r\n",
         );
         let top = scripts.file(manifest::FILE, 0o644, manifest).finish();
-        let problem = host.refusal(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
-        assert!(problem.contains(expected), "{problem} does not say {expected}");
+        let problem = host.resolve_error(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
+        assert!(problem.contains(expected), "{problem} does not contain {expected}");
     }
 }
 
 #[test]
-fn an_oversized_layer_is_refused() {
+fn oversized_layer_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let [layout, release] = ["layout", "release"].map(|name| dir.path().join(name));
     image("one").write_layout(&layout);

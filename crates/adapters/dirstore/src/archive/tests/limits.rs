@@ -20,15 +20,15 @@ fn empty_files(paths: impl IntoIterator<Item = String>) -> Vec<u8> {
 async fn depth_and_names_are_limited() {
     let fixture = TestStore::new();
     fixture.resolve(&fixture.origin.put(empty_files(["a/".repeat(255) + "f"]))).await;
-    let deep = fixture.refusal(&fixture.origin.put(empty_files(["a/".repeat(1900) + "f"]))).await;
+    let deep = fixture.resolve_error(&fixture.origin.put(empty_files(["a/".repeat(1900) + "f"]))).await;
     assert!(deep.contains("more than 256 levels deep"), "{deep}");
     for name in ["a".repeat(300), format!("{}/", "a".repeat(254)).repeat(16)] {
-        let refusal = fixture.refusal(&fixture.origin.put(empty_files([name]))).await;
+        let refusal = fixture.resolve_error(&fixture.origin.put(empty_files([name]))).await;
         assert!(refusal.contains("that the file system rejects"), "{refusal}");
     }
     let folder = format!("{}/", "a".repeat(250)).repeat(14);
     let long =
-        fixture.refusal(&fixture.origin.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
+        fixture.resolve_error(&fixture.origin.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
     assert!(long.contains("file names add up to more than"), "{long}");
 }
 
@@ -63,7 +63,7 @@ async fn unpacked_copies_are_bounded_and_deduplicated() {
         let begun = fixture.store.prepare(&source, Duration::from_millis(10)).await;
         assert!(matches!(begun, Ok(Some(_))), "{begun:?}");
     }
-    assert_eq!(fixture.origin.lock().offsets.len() - before, 4, "the others wait");
+    assert_eq!(fixture.origin.lock().offsets.len() - before, 4, "other downloads should be queued");
     fixture.origin.lock().is_stalled = false;
 }
 
@@ -75,7 +75,7 @@ async fn known_digest_is_verified_at_new_address() {
     fixture.store.stage(&fixture.resolve(&source).await, &Progress::ignored()).await.unwrap();
     let forged = source.replace("/web-", "/api-");
     fixture.origin.lock().archives.insert(forged.clone(), vec![0; archive.len()].into());
-    assert!(fixture.refusal(&forged).await.contains("its SHA-256 is"));
+    assert!(fixture.resolve_error(&forged).await.contains("its SHA-256 is"));
 }
 
 fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {

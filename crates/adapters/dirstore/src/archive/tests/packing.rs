@@ -3,7 +3,7 @@
 use super::*;
 
 /// Two copies of a release that differ in location, creation order and group permissions.
-fn twins(fixture: &TestStore) -> [PathBuf; 2] {
+fn equivalent_releases(fixture: &TestStore) -> [PathBuf; 2] {
     let make = |name: &str, paths: &[&str], mode: u32| {
         let root = fixture.folder.path().join(name);
         fs::create_dir_all(root.join("bin")).unwrap();
@@ -20,9 +20,9 @@ fn twins(fixture: &TestStore) -> [PathBuf; 2] {
 }
 
 #[tokio::test]
-async fn the_same_content_is_packed_to_the_same_bytes() {
+async fn same_content_is_packed_to_the_same_bytes() {
     let fixture = TestStore::new();
-    let [one, two] = twins(&fixture);
+    let [one, two] = equivalent_releases(&fixture);
     let later = fs::File::open(two.join("a")).unwrap();
     later.set_modified(std::time::SystemTime::UNIX_EPOCH + Duration::from_secs(77)).unwrap();
     assert_eq!(packed(&one), packed(&two));
@@ -33,7 +33,7 @@ async fn the_same_content_is_packed_to_the_same_bytes() {
 #[tokio::test]
 async fn pack_reports_progress_size_and_digest() {
     let fixture = TestStore::new();
-    let [root, _] = twins(&fixture);
+    let [root, _] = equivalent_releases(&fixture);
     let mut archive = Vec::new();
     let mut progress = StageProgress::default();
     let summary = pack(&root, &|_, _| true, &mut archive, |so_far| progress = so_far).unwrap();
@@ -52,12 +52,12 @@ fn pack_rejects_invalid_release() {
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
     let Err(NotARelease::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
-        panic!("it was packed")
+        panic!("packing should fail")
     };
     assert!(problem.contains("points outside the release"), "{problem}");
     fs::remove_dir_all(root.join("bin")).unwrap();
     let Err(NotARelease::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
-        panic!("it was packed")
+        panic!("packing should fail")
     };
     assert!(problem.starts_with("has no bin/serve"), "{problem}");
 }

@@ -87,7 +87,7 @@ async fn export_uses_original_of_modified_file() {
 }
 
 #[test]
-fn a_file_that_changes_after_it_was_hashed_fails_the_upload() {
+fn upload_fails_if_file_changes_after_hashing() {
     let client = TestStore::new();
     let root = client.release();
     let release = open(&root);
@@ -123,7 +123,7 @@ fn file_capabilities_fail_the_upload() {
 }
 
 #[tokio::test]
-async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
+async fn import_enforces_limits_and_free_space() {
     let usual = Limits { reserve_bytes: 0, ..Limits::default() };
     for (limits, message) in [
         (Limits { entries: 2, ..usual }, "more than 2 files"),
@@ -138,7 +138,7 @@ async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
 }
 
 #[tokio::test]
-async fn a_forged_or_truncated_parcel_leaves_nothing() {
+async fn invalid_parcel_is_rejected_and_cleaned_up() {
     let host = TestStore::new();
     let release = open(&host.release());
     let plain = zstd::decode_all(&parcel(&release, None).0[..]).unwrap();

@@ -156,7 +156,7 @@ async fn writable_release_is_never_linked() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_service_that_can_write_gets_copies_before_it_starts() {
+async fn files_are_unshared_for_service_with_write_access() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
         assert!(host.linked(&next).contains(&"same"));
@@ -188,7 +188,7 @@ async fn unsharing_is_retried_after_full_disk() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn several_batches_of_files_are_shared_around_a_damaged_one() {
+async fn batched_linking_skips_only_damaged_file() {
     for mut host in hosts(WWW).await {
         let files: Vec<String> = (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
         files.iter().for_each(|file| write(&host.source, file, file, 0o644));
@@ -203,7 +203,7 @@ async fn several_batches_of_files_are_shared_around_a_damaged_one() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn a_damaged_file_is_not_passed_on() {
+async fn damaged_file_is_not_linked_into_next_release() {
     for host in hosts(WWW).await {
         host.damage(&host.first);
         fs::set_permissions(host.path(&host.first, "mode"), Permissions::from_mode(0o666)).unwrap();
@@ -257,7 +257,7 @@ async fn shared_mtimes_change_on_start_not_staging() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
+async fn linking_keeps_file_capabilities_per_release() {
     let name = "security.capability";
     let flags = rustix::fs::XattrFlags::empty();
     let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
