@@ -217,7 +217,7 @@ mod tests {
     fn invalid_names_are_rejected() {
         for bad in ["", "-a", "a b", "a/b", "ü", &"x".repeat(64)] {
             assert!(bad.parse::<HostId>().is_err(), "{bad:?} was accepted");
-            assert!(fails_to_deserialize(bad), "{bad:?} was read");
+            assert!(fails_to_deserialize(bad), "{bad:?} should not deserialize");
         }
         assert_eq!("i-0abc.eu_1".parse::<HostId>().unwrap().as_str(), "i-0abc.eu_1");
     }

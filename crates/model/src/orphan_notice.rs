@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_this_notice_names_a_service() {
+    fn service_is_parsed_only_from_orphan_notices() {
         for pid in [None, Some(7)] {
             assert_eq!(service(&text("blog", &"h1".parse().unwrap(), pid)), Some("blog"));
         }

@@ -263,7 +263,7 @@ mod tests {
     ];
 
     fn keys(value: &Value) -> Vec<&String> {
-        value.as_object().expect("a table").keys().collect()
+        value.as_object().expect("the value should be an object").keys().collect()
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
             "service": "web", "by": { "name": "", "reason": "" }, "request": { "set_policy": { "policy": policy } },
         } } });
         let read: Command = serde_json::from_value(entry).unwrap();
-        let asks = |act| matches!(act, crate::fleet::Act::Ask { request: Request::SetPolicy { policy }, .. } if policy == DEFAULTS);
-        assert!(asks(read.act));
+        let sets_default_policy = |act| matches!(act, crate::fleet::Act::Ask { request: Request::SetPolicy { policy }, .. } if policy == DEFAULTS);
+        assert!(sets_default_policy(read.act));
     }
 }

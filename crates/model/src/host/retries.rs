@@ -275,13 +275,13 @@ mod tests {
     #[test]
     fn failed_call_tracks_retry_and_failure_times() {
         let mut call = Call::default();
-        let fails = |call: &mut Call, ms| {
+        let fail_at = |call: &mut Call, ms| {
             call.sent(Ticket(1));
             assert!(call.answered(Ticket(1)));
             call.failed("no route".into(), Timestamp(ms), STAGE_BACKOFF, 7);
         };
-        fails(&mut call, 10);
-        fails(&mut call, 5_000);
+        fail_at(&mut call, 10);
+        fail_at(&mut call, 5_000);
         assert_eq!(call.failing_since(), Some(Timestamp(10)));
         let due = call.deadline().unwrap();
         let last_error = call.describe_error(Timestamp(5_000)).unwrap();

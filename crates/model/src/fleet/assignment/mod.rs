@@ -186,62 +186,62 @@ mod tests {
 
     use super::super::{
         Step,
-        tests::{Lab, h, id, web},
+        tests::{Fixture, h, id, web},
     };
     use super::*;
 
-    fn kept_and_completed(lab: &Lab) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
-        let assignment = lab.fleet.assignment(&h(1));
+    fn kept_and_completed(fixture: &Fixture) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
+        let assignment = fixture.fleet.assignment(&h(1));
         (assignment.services[&web()].keep.clone(), assignment.completed)
     }
 
     #[test]
     fn host_step_reassigns_only_that_host() {
-        let mut lab = Lab::serving(3);
-        lab.staged("b");
-        lab.wave(&[1, 2, 3]);
-        let before = lab.fleet.clone();
-        lab.grant(2).unwrap();
-        lab.begins(2);
-        lab.enrol(4);
-        assert_eq!(lab.fleet.reassigned_since(&before), [&h(2), &h(4)].into());
+        let mut fixture = Fixture::serving(3);
+        fixture.push_and_stage("b");
+        fixture.start_wave(&[1, 2, 3]);
+        let before = fixture.fleet.clone();
+        fixture.grant(2).unwrap();
+        fixture.begin_change(2);
+        fixture.enrol(4);
+        assert_eq!(fixture.fleet.reassigned_since(&before), [&h(2), &h(4)].into());
     }
 
     #[test]
     fn last_two_completed_releases_are_kept() {
-        let mut lab = Lab::serving(1);
-        lab.completes("b");
-        lab.completes("c");
+        let mut fixture = Fixture::serving(1);
+        fixture.deploy("b");
+        fixture.deploy("c");
         for bad in ["x", "y"] {
-            lab.staged(bad);
-            lab.wave(&[1]);
-            lab.grant(1).unwrap();
-            lab.begins(1);
-            assert_eq!(kept_and_completed(&lab).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
-            lab.fails(1);
-            lab.reverts(1);
-            let rollout = lab.active();
-            lab.step(Step::Complete { rollout }).unwrap();
+            fixture.push_and_stage(bad);
+            fixture.start_wave(&[1]);
+            fixture.grant(1).unwrap();
+            fixture.begin_change(1);
+            assert_eq!(kept_and_completed(&fixture).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
+            fixture.report_failed(1);
+            fixture.report_reverted(1);
+            let rollout = fixture.active();
+            fixture.step(Step::Complete { rollout }).unwrap();
         }
-        let (keep, completed) = kept_and_completed(&lab);
+        let (keep, completed) = kept_and_completed(&fixture);
         assert!(keep.is_superset(&[id("b"), id("c")].into()) && !keep.contains(&id("x")), "{keep:?}");
         assert_eq!(completed, [id("a"), id("b"), id("c")].into(), "failed releases are collected first");
     }
 
     #[test]
     fn releases_of_other_services_are_kept() {
-        let mut lab = Lab::serving(1);
+        let mut fixture = Fixture::serving(1);
         let api: ServiceName = "api".parse().unwrap();
-        let mut fleet = lab.fleet.clone();
+        let mut fleet = fixture.fleet.clone();
         let service = fleet.services[&web()].clone();
         fleet.services.insert(api.clone(), service);
         let host = Arc::make_mut(fleet.hosts.get_mut(&h(1)).unwrap());
         host.services.insert(api.clone(), host.services[&web()].clone());
-        lab.fleet = fleet;
+        fixture.fleet = fleet;
         for name in ["b", "c", "d"] {
-            lab.completes(name);
+            fixture.deploy(name);
         }
-        let keep = &lab.fleet.assignment(&h(1)).services[&web()].keep;
+        let keep = &fixture.fleet.assignment(&h(1)).services[&web()].keep;
         assert!(keep.contains(&id("a")), "api runs it: {keep:?}");
         assert!(!keep.contains(&id("b")), "no service runs it: {keep:?}");
     }

@@ -4,153 +4,153 @@ use super::*;
 
 #[test]
 fn admit_during_rollback_skips_the_aborted_release() {
-    let mut lab = Lab::serving_with(3, policy(3));
-    lab.staged("b");
-    lab.wave(&[1, 2]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    lab.parks(1);
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    lab.ask(Request::Abort { leave: false });
-    assert!(lab.service().quarantine.is_empty(), "an abort quarantines nothing");
-    assert_eq!(lab.ask(Request::Admit { host: h(1) }), Reply::Done);
-    assert_eq!(lab.here(1).change.as_ref().unwrap().to, None);
+    let mut fixture = Fixture::serving_with(3, policy(3));
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    fixture.drain(1);
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    fixture.ask(Request::Abort { leave: false });
+    assert!(fixture.service().quarantine.is_empty(), "an abort quarantines nothing");
+    assert_eq!(fixture.ask(Request::Admit { host: h(1) }), Reply::Done);
+    assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None);
 }
 
 #[test]
 fn admit_cancels_an_unstarted_drain() {
-    let mut lab = Lab::serving(2);
-    lab.ask(Request::Drain { host: h(1) });
-    lab.step(Step::Park { host: h(1) }).unwrap();
-    lab.ask(Request::Admit { host: h(1) });
-    assert_eq!((&lab.here(1).change, lab.here(1).availability), (&None, Availability::In));
+    let mut fixture = Fixture::serving(2);
+    fixture.ask(Request::Drain { host: h(1) });
+    fixture.step(Step::Park { host: h(1) }).unwrap();
+    fixture.ask(Request::Admit { host: h(1) });
+    assert_eq!((&fixture.host_service(1).change, fixture.host_service(1).availability), (&None, Availability::In));
 }
 
 #[test]
 fn readmitted_host_joins_the_rollback() {
-    for (out, again) in [
+    for (take_out, put_back) in [
         (Request::Drain { host: h(1) }, Request::Admit { host: h(1) }),
         (Request::Exclude { host: h(1) }, Request::Include { host: h(1) }),
     ] {
-        let mut lab = Lab::serving(3);
-        lab.staged("b");
-        lab.wave(&[1, 2, 3]);
-        lab.grant(1).unwrap();
-        lab.changes(1);
-        lab.ask(out);
-        lab.grant(2).unwrap();
-        lab.begins(2);
-        lab.fails(2);
-        let rollback = lab.active();
-        assert!(!lab.rollout(rollback).parts.contains_key(&h(1)), "an operator took h1 out");
-        assert_eq!(lab.ask(again), Reply::Done);
-        assert_eq!(lab.part(rollback, 1), PartState::Pending, "h1 serves the failed release");
-        lab.reverts(2);
-        assert!(lab.step(Step::Complete { rollout: rollback }).is_err(), "h1 is not back yet");
-        lab.finishes();
-        assert_eq!(lab.here(1).current_id(), Some(&id("a")));
+        let mut fixture = Fixture::serving(3);
+        fixture.push_and_stage("b");
+        fixture.start_wave(&[1, 2, 3]);
+        fixture.grant(1).unwrap();
+        fixture.finish_change(1);
+        fixture.ask(take_out);
+        fixture.grant(2).unwrap();
+        fixture.begin_change(2);
+        fixture.report_failed(2);
+        let rollback = fixture.active();
+        assert!(!fixture.rollout(rollback).parts.contains_key(&h(1)), "an operator took h1 out");
+        assert_eq!(fixture.ask(put_back), Reply::Done);
+        assert_eq!(fixture.part(rollback, 1), PartState::Pending, "h1 serves the failed release");
+        fixture.report_reverted(2);
+        assert!(fixture.step(Step::Complete { rollout: rollback }).is_err(), "h1 is not back yet");
+        fixture.finish_rollout();
+        assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")));
     }
 }
 
 #[test]
 fn admit_does_not_start_a_quarantined_release() {
-    let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
-    lab.staged("b");
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    lab.parks(1);
-    lab.end_wave();
-    lab.wave(&[2]);
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    lab.fails(2);
-    assert!(lab.service().quarantine.contains_key(&id("b")));
-    assert_eq!(lab.ask(Request::Admit { host: h(1) }), Reply::Done);
-    let change = lab.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
-    assert_eq!((change.to, change.park), (None, false), "P6: a failed release must not start");
-    lab.changes(1);
-    assert_eq!((lab.here(1).current_id(), lab.here(1).availability), (None, Availability::Out));
-    assert!(lab.here(1).counted, "P1: it is out, and counts");
+    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    fixture.drain(1);
+    fixture.end_wave();
+    fixture.start_wave(&[2]);
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    fixture.report_failed(2);
+    assert!(fixture.service().quarantine.contains_key(&id("b")));
+    assert_eq!(fixture.ask(Request::Admit { host: h(1) }), Reply::Done);
+    let change = fixture.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
+    assert_eq!((change.to, change.park), (None, false), "a failed release must not start");
+    fixture.finish_change(1);
+    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).availability), (None, Availability::Out));
+    assert!(fixture.host_service(1).counted, "h1 should still count toward capacity");
 }
 
 /// `h1` and `h2` have started changing to `b`, which fails on `h2`.
-fn both_changing() -> Lab {
-    let mut lab = Lab::serving_with(3, policy(2));
-    lab.staged("b");
-    lab.wave(&[1, 2]);
+fn both_changing() -> Fixture {
+    let mut fixture = Fixture::serving_with(3, policy(2));
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
     for host in [1, 2] {
-        lab.grant(host).unwrap();
-        lab.begins(host);
+        fixture.grant(host).unwrap();
+        fixture.begin_change(host);
     }
-    lab
+    fixture
 }
 
 #[test]
 fn host_included_mid_change_joins_the_rollback() {
     for excluded_during in [false, true] {
-        let mut lab = both_changing();
+        let mut fixture = both_changing();
         if !excluded_during {
-            lab.ask(Request::Exclude { host: h(1) });
+            fixture.ask(Request::Exclude { host: h(1) });
         }
-        lab.fails(2);
-        lab.reverts(2);
-        let rollback = lab.active();
+        fixture.report_failed(2);
+        fixture.report_reverted(2);
+        let rollback = fixture.active();
         if excluded_during {
-            lab.ask(Request::Exclude { host: h(1) });
+            fixture.ask(Request::Exclude { host: h(1) });
         }
-        lab.ask(Request::Include { host: h(1) });
-        assert_eq!(lab.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
+        fixture.ask(Request::Include { host: h(1) });
+        assert_eq!(fixture.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
         // The host finished its change before it received the request to revert.
-        lab.changes(1);
-        assert_step_refused(&lab.step(Step::Complete { rollout: rollback }), "host not free");
-        lab.finishes();
-        assert_eq!(lab.here(1).current_id(), Some(&id("a")), "P12: the rollback covers h1");
+        fixture.finish_change(1);
+        assert_step_refused(&fixture.step(Step::Complete { rollout: rollback }), "host not free");
+        fixture.finish_rollout();
+        assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")), "the rollback should cover h1");
     }
 }
 
 #[test]
 fn repeated_include_keeps_the_rollback_turn() {
-    let mut lab = both_changing();
-    lab.changes(1);
-    lab.fails(2);
-    let rollback = lab.active();
-    lab.wave(&[1]);
-    lab.ask(Request::Include { host: h(1) });
-    assert_eq!(lab.grant(1), Ok(()));
-    lab.ask(Request::Include { host: h(1) });
-    assert_eq!(lab.part(rollback, 1), PartState::Changing);
+    let mut fixture = both_changing();
+    fixture.finish_change(1);
+    fixture.report_failed(2);
+    let rollback = fixture.active();
+    fixture.start_wave(&[1]);
+    fixture.ask(Request::Include { host: h(1) });
+    assert_eq!(fixture.grant(1), Ok(()));
+    fixture.ask(Request::Include { host: h(1) });
+    assert_eq!(fixture.part(rollback, 1), PartState::Changing);
 }
 
 #[test]
 fn exclude_then_include_continues_the_rollback_turn() {
-    for (mut lab, expected) in [(Lab::serving(2), PartState::Pending), (Lab::newest(2), PartState::Changing)]
+    for (mut fixture, expected) in [(Fixture::serving(2), PartState::Pending), (Fixture::at_newest_level(2), PartState::Changing)]
     {
-        lab.staged("b");
-        lab.wave(&[1]);
-        lab.grant(1).unwrap();
-        lab.changes(1);
-        lab.ask(Request::Abort { leave: false });
-        lab.wave(&[1]);
-        lab.grant(1).unwrap();
-        lab.begins(1);
-        lab.ask(Request::Exclude { host: h(1) });
-        lab.ask(Request::Include { host: h(1) });
-        assert_eq!(lab.part(lab.active(), 1), expected, "level {}", lab.fleet.level);
-        lab.changes(1);
-        lab.finishes();
+        fixture.push_and_stage("b");
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture.finish_change(1);
+        fixture.ask(Request::Abort { leave: false });
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture.begin_change(1);
+        fixture.ask(Request::Exclude { host: h(1) });
+        fixture.ask(Request::Include { host: h(1) });
+        assert_eq!(fixture.part(fixture.active(), 1), expected, "level {}", fixture.fleet.level);
+        fixture.finish_change(1);
+        fixture.finish_rollout();
     }
 }
 
 #[test]
 fn admitted_host_does_not_rejoin_a_push() {
-    let mut lab = Lab::serving(3);
-    let rollout = lab.staged("b");
-    lab.ask(Request::Drain { host: h(3) });
-    lab.ask(Request::Admit { host: h(3) });
+    let mut fixture = Fixture::serving(3);
+    let rollout = fixture.push_and_stage("b");
+    fixture.ask(Request::Drain { host: h(3) });
+    fixture.ask(Request::Admit { host: h(3) });
     assert_eq!(
-        lab.part(rollout, 3),
+        fixture.part(rollout, 3),
         PartState::Dropped,
         "the planner adopts it when the canary wave has soaked"
     );
@@ -158,43 +158,43 @@ fn admitted_host_does_not_rejoin_a_push() {
 
 #[test]
 fn host_admitted_without_a_release_gets_another_turn() {
-    let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
-    lab.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL });
-    let rollout = lab.staged("b");
-    lab.wave(&[1, 2]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    lab.parks(1);
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    lab.fails(2);
-    lab.ask(Request::Admit { host: h(1) });
-    lab.changes(1);
-    assert_eq!((lab.here(1).current_id(), lab.part(rollout, 1)), (None, PartState::Pending));
+    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(2) });
+    fixture.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL });
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    fixture.drain(1);
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    fixture.report_failed(2);
+    fixture.ask(Request::Admit { host: h(1) });
+    fixture.finish_change(1);
+    assert_eq!((fixture.host_service(1).current_id(), fixture.part(rollout, 1)), (None, PartState::Pending));
 }
 
 /// `h1` was drained on `a`, and admitted. It has not reported its restart when `b` completes without it.
-fn admitted_and_overtaken() -> Lab {
-    let mut lab = Lab::newest(2);
-    lab.ask(Request::SetPolicy { policy: policy(2) });
-    lab.parks(1);
-    lab.ask(Request::Admit { host: h(1) });
-    lab.ask(Request::Exclude { host: h(1) });
-    lab.staged("b");
-    lab.ask(Request::Include { host: h(1) });
-    lab.finishes();
-    lab
+fn admitted_and_overtaken() -> Fixture {
+    let mut fixture = Fixture::at_newest_level(2);
+    fixture.ask(Request::SetPolicy { policy: policy(2) });
+    fixture.drain(1);
+    fixture.ask(Request::Admit { host: h(1) });
+    fixture.ask(Request::Exclude { host: h(1) });
+    fixture.push_and_stage("b");
+    fixture.ask(Request::Include { host: h(1) });
+    fixture.finish_rollout();
+    fixture
 }
 
 #[test]
 fn completion_withdraws_admitted_hosts_old_release() {
-    let lab = admitted_and_overtaken();
-    assert_eq!(lab.here(1).change.as_ref().unwrap().to, None);
+    let fixture = admitted_and_overtaken();
+    assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None);
 }
 
 #[test]
 fn restarted_host_keeps_the_withdrawn_release() {
-    let mut lab = admitted_and_overtaken();
-    lab.moves(1, &[PhaseKind::Starting]);
-    assert_eq!(lab.here(1).change.as_ref().unwrap().to, Some(release("a")));
+    let mut fixture = admitted_and_overtaken();
+    fixture.report_phases(1, &[PhaseKind::Starting]);
+    assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, Some(release("a")));
 }

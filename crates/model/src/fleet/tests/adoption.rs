@@ -12,33 +12,33 @@ fn fence(revision: u64) -> Fence {
 }
 
 /// The holdings of a host that has saved its current assignment.
-fn holdings(old: &Lab, host: u32) -> Holdings {
-    let ledger = Ledger { serving: old.here(host).current.clone(), ..Ledger::default() };
+fn holdings(old: &Fixture, host: u32) -> Holdings {
+    let ledger = Ledger { serving: old.host_service(host).current.clone(), ..Ledger::default() };
     let saved = old.fleet.assignment(&h(host)).checkpoints().next().map(|(_, checkpoint)| checkpoint);
     Holdings::of_service(&ledger, saved)
 }
 
-fn join(lab: &mut Lab, host: u32, held: Holdings) {
+fn join(fixture: &mut Fixture, host: u32, held: Holdings) {
     let enrolment = Enrolment { holdings: [(web(), held)].into(), ..enrolment(host, "new") };
-    assert_eq!(lab.apply(Act::Enrol(enrolment)), Reply::Done);
+    assert_eq!(fixture.apply(Act::Enrol(enrolment)), Reply::Done);
 }
 
-fn adopted(hosts: impl IntoIterator<Item = (u32, Holdings)>) -> Lab {
-    let mut lab = Lab::bare(0);
-    lab.apply(Act::RaiseLevel { level: LEVEL_5 });
+fn adopted(hosts: impl IntoIterator<Item = (u32, Holdings)>) -> Fixture {
+    let mut fixture = Fixture::undeployed(0);
+    fixture.apply(Act::RaiseLevel { level: LEVEL_5 });
     for (host, held) in hosts {
-        join(&mut lab, host, held);
+        join(&mut fixture, host, held);
     }
-    lab
+    fixture
 }
 
 /// Two hosts, of which `h1` has moved from `a` to `b`.
-fn half_rolled_out() -> Lab {
-    let mut old = Lab::newest(2);
-    old.staged("b");
-    old.wave(&[1]);
+fn half_rolled_out() -> Fixture {
+    let mut old = Fixture::at_newest_level(2);
+    old.push_and_stage("b");
+    old.start_wave(&[1]);
     old.grant(1).unwrap();
-    old.changes(1);
+    old.finish_change(1);
     old
 }
 
@@ -54,14 +54,14 @@ fn with_secret(mut held: Holdings, version: u64) -> Holdings {
 
 #[test]
 fn keeps_release_rollback_target_and_policy() {
-    let mut old = Lab::newest(2);
-    old.completes("b");
+    let mut old = Fixture::at_newest_level(2);
+    old.deploy("b");
     old.ask(Request::SetPolicy { policy: policy(2) });
     let new = adopted([1, 2].map(|host| (host, holdings(&old, host))));
     assert_eq!(new.service().completed, [release("a"), release("b")]);
     assert_eq!(new.service().policy, policy(2));
     assert!(!new.service().mixed);
-    assert_eq!(new.here(2).current, Some(release("b")));
+    assert_eq!(new.host_service(2).current, Some(release("b")));
     assert_eq!(new.fleet.incarnation.counter(), old.fleet.incarnation.counter() + 1);
 }
 
@@ -72,7 +72,7 @@ fn mixed_hosts_stay_unchanged_in_any_join_order() {
         let new = adopted(order.map(|host| (host, holdings(&old, host))));
         assert!(new.service().mixed, "{order:?}");
         assert_eq!(new.service().completed, [release("a")], "{order:?}");
-        assert!(new.here(1).counted && new.here(2).counted, "only uncounted hosts converge while mixed");
+        assert!(new.host_service(1).counted && new.host_service(2).counted, "only uncounted hosts converge while mixed");
     }
 }
 
@@ -97,8 +97,8 @@ fn rollout_completes_when_the_last_host_finishes() {
 
 #[test]
 fn migration_is_unknown_until_a_host_proves_it() {
-    let mut old = Lab::newest(2);
-    old.pushed("m1");
+    let mut old = Fixture::at_newest_level(2);
+    old.push_accepted("m1");
     let mut new = adopted([(1, holdings(&old, 1))]);
     assert_eq!(new.service().migration(&release("m1"), &h(1)).word(), "unknown");
     join(&mut new, 2, Holdings { started: [id("m1")].into(), ..holdings(&old, 2) });
@@ -106,8 +106,8 @@ fn migration_is_unknown_until_a_host_proves_it() {
 }
 
 #[test]
-fn migration_that_a_restore_has_undone_is_not_proven() {
-    let old = Lab::newest(2);
+fn migration_undone_by_a_restore_is_unknown() {
+    let old = Fixture::at_newest_level(2);
     let stale = Holdings { running: Some(release("m1")), started: [id("m1")].into(), ..holdings(&old, 1) };
     let mut newer = stale.clone();
     newer.checkpoint.revision.0 += 1;
@@ -119,7 +119,7 @@ fn migration_that_a_restore_has_undone_is_not_proven() {
 
 #[test]
 fn takes_the_highest_floor() {
-    let old = Lab::newest(3);
+    let old = Fixture::at_newest_level(3);
     let mut saved = holdings(&old, 1);
     saved.checkpoint.summary.floor.generation = 3;
     let mut new = adopted([(1, saved), (2, holdings(&old, 2))]);
@@ -133,7 +133,7 @@ fn takes_the_highest_floor() {
 
 #[test]
 fn only_hosts_with_the_values_are_granted() {
-    let old = Lab::newest(2);
+    let old = Fixture::at_newest_level(2);
     let without = Holdings { batches: [].into(), ..with_secret(holdings(&old, 2), 7) };
     let new = adopted([(1, with_secret(holdings(&old, 1), 7)), (2, without)]);
     assert_eq!(new.service().secrets.current, Some(fence(7)));
@@ -142,7 +142,7 @@ fn only_hosts_with_the_values_are_granted() {
 
 #[test]
 fn host_with_only_older_values_needs_a_grant() {
-    let old = Lab::newest(2);
+    let old = Fixture::at_newest_level(2);
     let older = with_secret(holdings(&old, 1), 7);
     let mut newer = with_secret(holdings(&old, 2), 9);
     newer.checkpoint.revision.0 += 1;
@@ -160,8 +160,8 @@ fn canary_of_a_paused_rollout_does_not_complete_it() {
 
 #[test]
 fn rolled_back_release_is_no_rollback_target() {
-    let mut old = Lab::newest(1);
-    old.completes("b");
+    let mut old = Fixture::at_newest_level(1);
+    old.deploy("b");
     old.ask(Request::Rollback);
     let new = adopted([(1, Holdings { running: Some(release("a")), ..holdings(&old, 1) })]);
     assert_eq!(new.service().completed, [release("a")]);
@@ -169,19 +169,19 @@ fn rolled_back_release_is_no_rollback_target() {
 
 #[test]
 fn newer_backup_keeps_staged_secrets_and_drains() {
-    let mut backup = Lab::newest(1);
+    let mut backup = Fixture::at_newest_level(1);
     let mut held = Holdings { is_parked: true, ..holdings(&backup, 1) };
     held.checkpoint.summary.staged_secrets =
         [("KEY".into(), Some(Entry { batch: 1.into(), by: "ann".into(), at: WallTime(0) }))].into();
     backup.terminate(1);
     backup.fleet.keep_adopted(&adopted([(1, held)]).fleet, fence(1000));
     assert!(backup.service().secrets.staged.contains_key("KEY"));
-    assert!(backup.here(1).parked.is_some());
+    assert!(backup.host_service(1).parked.is_some());
 }
 
 #[test]
 fn half_applied_secret_is_staged() {
-    let old = Lab::newest(2);
+    let old = Fixture::at_newest_level(2);
     let new = adopted([(1, with_secret(holdings(&old, 1), 7)), (2, with_secret(holdings(&old, 2), 9))]);
     assert!(new.service().mixed);
     assert_eq!(new.service().secrets.staged["KEY"].as_ref().unwrap().batch, 9.into());
@@ -189,31 +189,31 @@ fn half_applied_secret_is_staged() {
 
 #[test]
 fn cluster_with_a_history_adopts_nothing() {
-    let mut lab = Lab::newest(1);
+    let mut fixture = Fixture::at_newest_level(1);
     let api: ServiceName = "api".parse().unwrap();
     let claim = Enrolment {
         declares: [(api.clone(), declaration())].into(),
-        holdings: [(api.clone(), with_secret(holdings(&lab, 1), 7))].into(),
+        holdings: [(api.clone(), with_secret(holdings(&fixture, 1), 7))].into(),
         ..enrolment(2, "new")
     };
-    lab.apply(Act::Enrol(claim));
-    assert_eq!(lab.fleet.services[&api].completed, []);
-    assert_eq!(lab.fleet.services[&api].secrets, Secrets::default());
+    fixture.apply(Act::Enrol(claim));
+    assert_eq!(fixture.fleet.services[&api].completed, []);
+    assert_eq!(fixture.fleet.services[&api].secrets, Secrets::default());
 }
 
 #[test]
 fn nothing_is_adopted_below_level_5() {
-    let mut lab = Lab::bare(0);
-    lab.apply(Act::RaiseLevel { level: LEVEL_4 });
-    let mut older_voter = lab.clone();
-    join(&mut lab, 1, holdings(&Lab::newest(1), 1));
+    let mut fixture = Fixture::undeployed(0);
+    fixture.apply(Act::RaiseLevel { level: LEVEL_4 });
+    let mut older_voter = fixture.clone();
+    join(&mut fixture, 1, holdings(&Fixture::at_newest_level(1), 1));
     older_voter.apply(Act::Enrol(enrolment(1, "new")));
-    assert_eq!(lab.fleet, older_voter.fleet);
+    assert_eq!(fixture.fleet, older_voter.fleet);
 }
 
 #[test]
 fn keeps_the_git_revision() {
-    let mut old = Lab::newest(1);
+    let mut old = Fixture::at_newest_level(1);
     git_revs::push_from(&mut old, "a", "1a2b");
     let new = adopted([(1, holdings(&old, 1))]);
     assert_eq!(new.service().git_rev(&id("a")), Some("1a2b"));
@@ -221,7 +221,7 @@ fn keeps_the_git_revision() {
 
 #[test]
 fn older_backup_gets_the_git_revision() {
-    let mut backup = Lab::newest(1);
+    let mut backup = Fixture::at_newest_level(1);
     let mut old = backup.clone();
     git_revs::push_from(&mut old, "a", "1a2b");
     backup.fleet.keep_adopted(&adopted([(1, holdings(&old, 1))]).fleet, fence(0));

@@ -8,7 +8,7 @@ fn subjects() -> [Ban; 3] {
 }
 
 /// Sample ban commands for the golden files.
-pub(super) fn every_act() -> Vec<Act> {
+pub(super) fn sample_acts() -> Vec<Act> {
     let bans = subjects().map(|ban| Act::Ban { ban, by: by("lost") });
     bans.into_iter().chain([Act::LiftBan { ban: Ban::Host(h(1)), by: by("") }]).collect()
 }
@@ -23,11 +23,11 @@ fn apply(fleet: &mut Fleet, act: Act) -> Reply {
 #[test]
 fn bans_need_level_3_and_survive_key_loss() {
     let mut fleet = Fleet { level: 2, ..Fleet::default() };
-    for act in every_act() {
+    for act in sample_acts() {
         assert!(matches!(apply(&mut fleet, act), Reply::Refused(Refusal::NotNow(_))));
     }
     fleet.level = LEVEL_3;
-    for act in every_act().into_iter().flat_map(|act| [act.clone(), act]) {
+    for act in sample_acts().into_iter().flat_map(|act| [act.clone(), act]) {
         assert_eq!(apply(&mut fleet, act), Reply::Done);
     }
     assert_eq!(fleet.events.len(), 4, "a repeated request adds no event");

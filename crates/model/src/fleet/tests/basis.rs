@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Lab {
+impl Fixture {
     fn basis(&self) -> Basis {
         Basis { revision: self.fleet.revision, active: self.service().active }
     }
@@ -14,23 +14,23 @@ impl Lab {
 
 #[test]
 fn second_rollback_with_the_same_basis_is_refused() {
-    let mut lab = Lab::newest(2);
-    lab.completes("b");
-    let basis = lab.basis();
-    let Reply::Accepted(first) = lab.ask_with_basis(basis, Request::Rollback) else { panic!("not accepted") };
-    assert_refused(&lab.ask_with_basis(basis, Request::Rollback), "outdated");
-    assert_refused(&lab.ask_with_basis(basis, Request::Abort { leave: false }), "outdated");
-    assert_eq!(lab.ask(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");
-    assert_eq!(lab.rollout(first).by.basis, None);
+    let mut fixture = Fixture::at_newest_level(2);
+    fixture.deploy("b");
+    let basis = fixture.basis();
+    let Reply::Accepted(first) = fixture.ask_with_basis(basis, Request::Rollback) else { panic!("not accepted") };
+    assert_refused(&fixture.ask_with_basis(basis, Request::Rollback), "outdated");
+    assert_refused(&fixture.ask_with_basis(basis, Request::Abort { leave: false }), "outdated");
+    assert_eq!(fixture.ask(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");
+    assert_eq!(fixture.rollout(first).by.basis, None);
 }
 
 #[test]
 fn basis_is_valid_until_the_rollout_ends() {
-    let mut lab = Lab::newest(2);
-    lab.staged("b");
-    let basis = lab.basis();
-    lab.wave(&[1]);
-    assert_eq!(lab.ask_with_basis(basis, Request::Pause), Reply::Done);
-    lab.ask(Request::Abort { leave: true });
-    assert_refused(&lab.ask_with_basis(basis, Request::Rollback), "outdated");
+    let mut fixture = Fixture::at_newest_level(2);
+    fixture.push_and_stage("b");
+    let basis = fixture.basis();
+    fixture.start_wave(&[1]);
+    assert_eq!(fixture.ask_with_basis(basis, Request::Pause), Reply::Done);
+    fixture.ask(Request::Abort { leave: true });
+    assert_refused(&fixture.ask_with_basis(basis, Request::Rollback), "outdated");
 }

@@ -8,13 +8,13 @@ fn caller() -> Caller {
 
 /// Pauses a rollout at this fleet level, and returns the recorded caller.
 fn recorded_caller(level: u32) -> (Option<Caller>, String) {
-    let mut lab = Lab::serving(2);
-    lab.apply(Act::RaiseLevel { level });
-    lab.push("b");
+    let mut fixture = Fixture::serving(2);
+    fixture.apply(Act::RaiseLevel { level });
+    fixture.push("b");
     let by = Operator { caller: Some(Box::new(caller())), ..by("too fast") };
-    lab.apply(Act::Ask { service: web(), by, request: Request::Pause });
-    let paused = lab.service().active().unwrap().paused.clone().unwrap();
-    (paused.caller.map(|caller| *caller), lab.fleet.events.back().unwrap().kind.to_string())
+    fixture.apply(Act::Ask { service: web(), by, request: Request::Pause });
+    let paused = fixture.service().active().unwrap().paused.clone().unwrap();
+    (paused.caller.map(|caller| *caller), fixture.fleet.events.back().unwrap().kind.to_string())
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn caller_is_recorded_from_level_2() {
 
 #[test]
 fn follower_proposes_only_for_itself_or_named_callers() {
-    let mut lab = Lab::serving(2);
+    let mut fixture = Fixture::serving(2);
     let service = web();
     let pause = |by| Act::Ask { service: service.clone(), by, request: Request::Pause };
     let report =
@@ -47,11 +47,11 @@ fn follower_proposes_only_for_itself_or_named_callers() {
         (Act::Plan { service: service.clone(), planned_at: Revision(1), steps: Vec::new() }, false),
     ];
     for level in [1, 2] {
-        lab.apply(Act::RaiseLevel { level });
+        fixture.apply(Act::RaiseLevel { level });
         for (act, expected) in &table {
             let command =
                 Command { proposer: "h1/run".into(), sequence: 1, at: WallTime(1), act: act.clone() };
-            let is_allowed = lab.fleet.check_proposer(&command).is_ok();
+            let is_allowed = fixture.fleet.check_proposer(&command).is_ok();
             assert_eq!(is_allowed, *expected || level == 1, "{act:?} at level {level}");
         }
     }

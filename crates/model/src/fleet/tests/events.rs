@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn texts(lab: &Lab, from: Revision) -> Vec<String> {
-    let new = lab.fleet.events.iter().filter(|event| from < event.revision);
+fn texts(fixture: &Fixture, from: Revision) -> Vec<String> {
+    let new = fixture.fleet.events.iter().filter(|event| from < event.revision);
     new.map(|event| match &event.host {
         Some(host) => format!("{host} {}", event.kind),
         None => event.kind.to_string(),
@@ -13,16 +13,16 @@ fn texts(lab: &Lab, from: Revision) -> Vec<String> {
 
 #[test]
 fn events_are_recorded_in_order() {
-    let mut lab = Lab::serving(1);
-    let from = lab.fleet.revision;
-    let rollout = lab.staged("b");
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.begins(1);
-    lab.fails(1);
-    lab.reverts(1);
-    let rollback = lab.active();
-    lab.step(Step::Complete { rollout: rollback }).unwrap();
+    let mut fixture = Fixture::serving(1);
+    let from = fixture.fleet.revision;
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
+    fixture.report_failed(1);
+    fixture.report_reverted(1);
+    let rollback = fixture.active();
+    fixture.step(Step::Complete { rollout: rollback }).unwrap();
     let expected = [
         "push of b, by ann: because".to_owned(),
         "h1 staged b".into(),
@@ -38,65 +38,65 @@ fn events_are_recorded_in_order() {
         "completed".into(),
         "rolled back".into(),
     ];
-    assert_eq!(texts(&lab, from), expected);
-    let failed = lab.fleet.events.iter().find(|event| event.kind.name() == "host_failed").unwrap();
+    assert_eq!(texts(&fixture, from), expected);
+    let failed = fixture.fleet.events.iter().find(|event| event.kind.name() == "host_failed").unwrap();
     assert_eq!((failed.kind.tail(), failed.rollout, &failed.service), ("oops", Some(rollout), &Some(web())));
 }
 
 #[test]
 fn events_of_one_entry_are_numbered() {
-    let mut lab = Lab::serving(1);
-    lab.pushed("b");
-    lab.pushed("c");
-    let revision = lab.pushed("d").0;
-    let events = lab.fleet.events.iter().filter(|event| event.revision.0 == revision);
+    let mut fixture = Fixture::serving(1);
+    fixture.push_accepted("b");
+    fixture.push_accepted("c");
+    let revision = fixture.push_accepted("d").0;
+    let events = fixture.fleet.events.iter().filter(|event| event.revision.0 == revision);
     let indexes: Vec<u32> = events.map(|event| event.index).collect();
     assert_eq!(indexes, [0, 1], "d began, c was superseded");
 }
 
 #[test]
 fn refusal_records_no_event() {
-    let mut lab = Lab::serving(1);
-    let count = lab.fleet.events.len();
-    assert_refused(&lab.ask(Request::Resume), "no rollout");
-    assert_eq!(lab.fleet.events.len(), count);
+    let mut fixture = Fixture::serving(1);
+    let count = fixture.fleet.events.len();
+    assert_refused(&fixture.ask(Request::Resume), "no rollout");
+    assert_eq!(fixture.fleet.events.len(), count);
 }
 
 #[test]
 fn oldest_events_are_evicted_and_the_gap_recorded() {
-    let mut lab = Lab::bare(1);
-    assert_eq!(lab.fleet.forgotten, Revision(0));
+    let mut fixture = Fixture::undeployed(1);
+    assert_eq!(fixture.fleet.forgotten, Revision(0));
     for _ in 0..EVENTS_KEPT + 10 {
-        lab.ask(Request::Exclude { host: h(1) });
+        fixture.ask(Request::Exclude { host: h(1) });
     }
-    assert_eq!(lab.fleet.events.len(), EVENTS_KEPT);
-    let oldest = lab.fleet.events.front().unwrap().revision;
-    assert_eq!(lab.fleet.forgotten.0 + 1, oldest.0);
+    assert_eq!(fixture.fleet.events.len(), EVENTS_KEPT);
+    let oldest = fixture.fleet.events.front().unwrap().revision;
+    assert_eq!(fixture.fleet.forgotten.0 + 1, oldest.0);
 }
 
 #[test]
 fn rollout_and_release_history_is_bounded() {
-    let mut lab = Lab::serving(1);
+    let mut fixture = Fixture::serving(1);
     for n in 0..60 {
-        lab.completes(&format!("r{n}"));
+        fixture.deploy(&format!("r{n}"));
     }
-    assert_eq!(lab.service().rollouts.len(), ROLLOUTS_KEPT);
-    assert_eq!(lab.service().completed.len(), COMPLETED_KEPT);
-    assert_eq!(lab.service().last_completed(), Some(&release("r59")));
+    assert_eq!(fixture.service().rollouts.len(), ROLLOUTS_KEPT);
+    assert_eq!(fixture.service().completed.len(), COMPLETED_KEPT);
+    assert_eq!(fixture.service().last_completed(), Some(&release("r59")));
 }
 
 #[test]
 fn events_include_the_output_tail() {
-    let mut lab = Lab::serving(2);
-    lab.staged("m1");
-    lab.migrates(1, "m1", MigrationEnd::Unknown { reason: "nobody saw".into() });
-    let tails = lab.fleet.events.iter().map(|event| event.kind.tail());
+    let mut fixture = Fixture::serving(2);
+    fixture.push_and_stage("m1");
+    fixture.run_migration(1, "m1", MigrationEnd::Unknown { reason: "nobody saw".into() });
+    let tails = fixture.fleet.events.iter().map(|event| event.kind.tail());
     assert_eq!(tails.filter(|tail| *tail == "log").count(), 1);
     let availability = Availability::Out;
     let cause = Cause::Surroundings;
     let reason = "exit code 1".to_owned();
-    lab.report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), of: None });
-    assert_eq!(lab.fleet.events.back().unwrap().kind.tail(), "oops");
+    fixture.report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), of: None });
+    assert_eq!(fixture.fleet.events.back().unwrap().kind.tail(), "oops");
 }
 
 #[test]

@@ -12,43 +12,43 @@ use crate::{
 };
 
 /// A fleet that contains every kind of state.
-pub(super) fn rich() -> Lab {
-    let mut lab = Lab::serving_with(4, Policy { failure_tolerance: 1, ..policy(2) });
-    lab.ask(Request::Exclude { host: h(4) });
-    lab.completes("m1");
-    lab.staged("b");
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.begins(1);
-    lab.fails(1);
-    lab.reverts(1);
-    lab.end_wave();
-    lab.wave(&[2, 3]);
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    lab.fails(2);
-    lab.stuck(2, Cause::Release);
-    lab.silent(3);
-    lab.pushed("c");
-    lab.report(1, Report::NotStaged { release: id("c"), reason: "no space".into() });
-    lab.terminate(4);
-    let rollout = lab.active();
-    lab.step(Step::Elapsed { rollout, timer: Timer::WaveSoak(0), elapsed_ms: 12_000 }).unwrap();
-    lab
+pub(super) fn populated_fleet() -> Fixture {
+    let mut fixture = Fixture::serving_with(4, Policy { failure_tolerance: 1, ..policy(2) });
+    fixture.ask(Request::Exclude { host: h(4) });
+    fixture.deploy("m1");
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
+    fixture.report_failed(1);
+    fixture.report_reverted(1);
+    fixture.end_wave();
+    fixture.start_wave(&[2, 3]);
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    fixture.report_failed(2);
+    fixture.report_stuck(2, Cause::Release);
+    fixture.mark_silent(3);
+    fixture.push_accepted("c");
+    fixture.report(1, Report::NotStaged { release: id("c"), reason: "no space".into() });
+    fixture.terminate(4);
+    let rollout = fixture.active();
+    fixture.step(Step::Elapsed { rollout, timer: Timer::WaveSoak(0), elapsed_ms: 12_000 }).unwrap();
+    fixture
 }
 
 #[test]
 fn snapshot_round_trips_and_behaves_the_same() {
-    let mut lab = rich();
-    let text = serde_json::to_string(&lab.fleet).unwrap();
+    let mut fixture = populated_fleet();
+    let text = serde_json::to_string(&fixture.fleet).unwrap();
     let read: Fleet = serde_json::from_str(&text).unwrap();
-    assert_eq!(read, lab.fleet);
-    let mut other = Lab { fleet: read, sequence: lab.sequence };
-    for lab in [&mut lab, &mut other] {
-        lab.ask(Request::BreakSlot { host: h(2) });
-        lab.push("d");
+    assert_eq!(read, fixture.fleet);
+    let mut other = Fixture { fleet: read, sequence: fixture.sequence };
+    for fixture in [&mut fixture, &mut other] {
+        fixture.ask(Request::BreakSlot { host: h(2) });
+        fixture.push("d");
     }
-    assert_eq!(other.fleet, lab.fleet);
+    assert_eq!(other.fleet, fixture.fleet);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn golden_commands_round_trip() {
 
 #[test]
 fn golden_file_covers_every_command() {
-    let written: Vec<String> = every_act().into_iter().map(|act| line(&act)).collect();
+    let written: Vec<String> = sample_acts().into_iter().map(|act| line(&act)).collect();
     assert_eq!(written.join("\n"), GOLDEN.trim_end());
 }
 
@@ -74,7 +74,7 @@ fn line(act: &Act) -> String {
     serde_json::to_string(&command).unwrap()
 }
 
-pub(super) fn every_act() -> Vec<Act> {
+pub(super) fn sample_acts() -> Vec<Act> {
     let fence = Fence { incarnation: Incarnation(2), revision: Revision(40) };
     let ask = |request| Act::Ask { service: web(), by: by("because"), request };
     let report = |report| Act::Report { host: h(1), service: web(), report };
@@ -90,7 +90,7 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.extend(every_request().into_iter().map(ask));
     acts.extend(every_report(fence).into_iter().map(report));
     acts.push(ask(super::signatures::sign("b", "x")));
-    acts.extend(super::keyring::every_act());
+    acts.extend(super::keyring::sample_acts());
     acts.push(ask(Request::Pause).with_default_caller(|| Caller::on(&h(1))));
     let basis = Some(Basis { revision: Revision(39), active: Some(RolloutId(30)) });
     acts.extend([
@@ -100,10 +100,10 @@ pub(super) fn every_act() -> Vec<Act> {
         Act::DrainHost { host: h(1), services: [web()].into(), by: by("because") },
         Act::ParkHost { host: h(1) },
     ]);
-    acts.extend(super::bans::every_act());
+    acts.extend(super::bans::sample_acts());
     acts.extend(database_acts());
-    acts.extend(super::system::every_act(fence));
-    acts.extend(super::outbox::every_act());
+    acts.extend(super::system::sample_acts(fence));
+    acts.extend(super::outbox::sample_acts());
     acts.extend(gate_acts());
     acts.extend([
         ask(Request::Revert(Revert {

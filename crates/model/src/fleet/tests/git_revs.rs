@@ -2,9 +2,9 @@
 
 use super::*;
 
-pub(super) fn push_from(lab: &mut Lab, name: &str, git_rev: &str) -> Reply {
+pub(super) fn push_from(fixture: &mut Fixture, name: &str, git_rev: &str) -> Reply {
     let provenance = Provenance { git_rev: git_rev.into(), ..Provenance::default() };
-    lab.ask(Request::Push {
+    fixture.ask(Request::Push {
         release: release(name),
         policy: None,
         provenance,
@@ -14,29 +14,29 @@ pub(super) fn push_from(lab: &mut Lab, name: &str, git_rev: &str) -> Reply {
 
 #[test]
 fn clean_commit_replaces_a_dirty_one() {
-    let mut lab = Lab::newest(1);
+    let mut fixture = Fixture::at_newest_level(1);
     for (pushed, expected) in [("1-dirty", "1-dirty"), ("2", "2"), ("2-dirty", "2"), ("", "2"), ("3", "3")] {
-        assert!(matches!(push_from(&mut lab, "a", pushed), Reply::Joined(_)));
-        assert_eq!(lab.service().git_rev(&id("a")), Some(expected));
+        assert!(matches!(push_from(&mut fixture, "a", pushed), Reply::Joined(_)));
+        assert_eq!(fixture.service().git_rev(&id("a")), Some(expected));
     }
 }
 
 #[test]
 fn only_completed_revisions_outlast_the_history() {
-    let mut lab = Lab::newest(1);
-    push_from(&mut lab, "a", "live");
+    let mut fixture = Fixture::at_newest_level(1);
+    push_from(&mut fixture, "a", "live");
     for number in 0..ROLLOUTS_KEPT + 5 {
-        assert!(matches!(push_from(&mut lab, &format!("b{number}"), "other"), Reply::Accepted(_)));
+        assert!(matches!(push_from(&mut fixture, &format!("b{number}"), "other"), Reply::Accepted(_)));
     }
-    assert_eq!(lab.service().git_rev(&id("a")), Some("live"));
-    assert_eq!(lab.service().git_rev(&id("b1")), None);
+    assert_eq!(fixture.service().git_rev(&id("a")), Some("live"));
+    assert_eq!(fixture.service().git_rev(&id("b1")), None);
 }
 
 #[test]
-fn older_fleet_uses_its_history() {
-    let mut lab = Lab::serving(1);
-    push_from(&mut lab, "b", "1a2b");
-    assert!(lab.service().git_revs.is_empty());
-    assert_eq!(lab.service().git_rev(&id("b")), Some("1a2b"));
-    assert_eq!(lab.service().git_rev(&id("a")), None);
+fn older_fleet_reads_revisions_from_its_rollouts() {
+    let mut fixture = Fixture::serving(1);
+    push_from(&mut fixture, "b", "1a2b");
+    assert!(fixture.service().git_revs.is_empty());
+    assert_eq!(fixture.service().git_rev(&id("b")), Some("1a2b"));
+    assert_eq!(fixture.service().git_rev(&id("a")), None);
 }

@@ -9,30 +9,30 @@ use crate::{
 };
 
 /// `h1` is changing while three hosts wait. Returns its final report, as rewritten by the leader.
-fn changing(level: u32, wave: &[u32]) -> (Lab, Act) {
-    let mut lab = Lab::serving(4);
-    lab.apply(Act::RaiseLevel { level });
-    lab.staged("b");
-    lab.wave(wave);
-    lab.grant(1).unwrap();
-    lab.begins(1);
+fn changing(level: u32, wave: &[u32]) -> (Fixture, Act) {
+    let mut fixture = Fixture::serving(4);
+    fixture.apply(Act::RaiseLevel { level });
+    fixture.push_and_stage("b");
+    fixture.start_wave(wave);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
     let mut sightings = planner::Sightings::new(Duration::from_secs(5), Timestamp(0));
     (1..=4).for_each(|host| sightings.hear(&h(host), Timestamp(0)));
-    let mut act = Act::Report { host: h(1), service: web(), report: Report::Changed { fence: lab.fence(1) } };
-    planner::plan(&lab.fleet, &sightings, Timestamp(0)).successors.add_to(&mut act);
-    (lab, act)
+    let mut act = Act::Report { host: h(1), service: web(), report: Report::Changed { fence: fixture.fence(1) } };
+    planner::plan(&fixture.fleet, &sightings, Timestamp(0)).successors.add_to(&mut act);
+    (fixture, act)
 }
 
-fn holders_after(mut lab: Lab, act: Act) -> Vec<u32> {
-    assert_eq!(lab.apply(act), Reply::Done);
-    (1..=4).filter(|host| lab.here(*host).change.is_some()).collect()
+fn holders_after(mut fixture: Fixture, act: Act) -> Vec<u32> {
+    assert_eq!(fixture.apply(act), Reply::Done);
+    (1..=4).filter(|host| fixture.host_service(*host).change.is_some()).collect()
 }
 
 #[test]
 fn slot_is_handed_off_from_level_2() {
     for (level, holders) in [(1, vec![]), (2, vec![2])] {
-        let (lab, act) = changing(level, &[1, 2, 3, 4]);
-        assert_eq!(holders_after(lab, act), holders);
+        let (fixture, act) = changing(level, &[1, 2, 3, 4]);
+        assert_eq!(holders_after(fixture, act), holders);
     }
 }
 
@@ -44,17 +44,17 @@ fn handoff_respects_changes_since_the_plan() {
         (Act::Silent { host: h(2) }, vec![]),
         (ask(Request::Exclude { host: h(2) }), vec![3]),
     ] {
-        let (mut lab, act) = changing(2, &[1, 2, 3, 4]);
-        lab.apply(meanwhile.clone());
-        assert_eq!(holders_after(lab, act), holders, "{meanwhile:?}");
+        let (mut fixture, act) = changing(2, &[1, 2, 3, 4]);
+        fixture.apply(meanwhile.clone());
+        assert_eq!(holders_after(fixture, act), holders, "{meanwhile:?}");
     }
 }
 
 #[test]
 fn host_does_not_choose_its_successor() {
-    let (lab, act) = changing(2, &[1, 2, 3, 4]);
+    let (fixture, act) = changing(2, &[1, 2, 3, 4]);
     let command = Command { proposer: "h1/x".into(), sequence: 1, at: WallTime(0), act };
-    assert_step_refused(&lab.fleet.check_proposer(&command), "not now");
+    assert_step_refused(&fixture.fleet.check_proposer(&command), "not now");
 }
 
 #[test]
@@ -69,13 +69,13 @@ fn canary_starts_next_wave_unless_plan_is_stale() {
         (set(Policy { wave: 2.try_into().ok(), ..policy(1) }), 1),
         (ask(Request::Exclude { host: h(3) }), 1),
     ] {
-        let (mut lab, act) = changing(2, &[1]);
+        let (mut fixture, act) = changing(2, &[1]);
         if let Some(other) = meanwhile.clone() {
-            lab.apply(other);
+            fixture.apply(other);
         }
-        assert_eq!(lab.apply(act), Reply::Done);
-        assert_eq!(lab.service().active().unwrap().waves, waves, "{meanwhile:?}");
-        assert_eq!(lab.here(2).change.is_some(), waves == 2, "{meanwhile:?}");
+        assert_eq!(fixture.apply(act), Reply::Done);
+        assert_eq!(fixture.service().active().unwrap().waves, waves, "{meanwhile:?}");
+        assert_eq!(fixture.host_service(2).change.is_some(), waves == 2, "{meanwhile:?}");
     }
 }
 
@@ -90,9 +90,9 @@ fn newer_gate_or_freeze_stops_a_handoff() {
     let request = Request::SetPolicy { policy: Policy { gates: vec![gate], ..Policy::default() } };
     let gates = Act::Ask { service: web(), by: by("because"), request };
     for (wave, meanwhile) in [(&[1][..], gates), (&[1, 2], Act::Freeze { by: by("because") })] {
-        let (mut lab, act) = changing(3, wave);
+        let (mut fixture, act) = changing(3, wave);
         assert!(matches!(act, Act::Report { report: Report::HandedOff { .. }, .. }));
-        assert_eq!(lab.apply(meanwhile), Reply::Done);
-        assert!(holders_after(lab, act).is_empty());
+        assert_eq!(fixture.apply(meanwhile), Reply::Done);
+        assert!(holders_after(fixture, act).is_empty());
     }
 }

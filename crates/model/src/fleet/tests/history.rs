@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 
 use super::{
-    format::{every_act, rich},
+    format::{sample_acts, populated_fleet},
     *,
 };
 
@@ -55,21 +55,21 @@ fn golden_logs_replay_identically() {
 /// Sends every kind of command at this level. Returns the log and the final state.
 fn write(level: u32) -> (String, Fleet) {
     RECORD.take();
-    let mut lab = rich();
-    lab.apply(Act::RaiseLevel { level });
+    let mut fixture = populated_fleet();
+    fixture.apply(Act::RaiseLevel { level });
     if level >= crate::fleet::LEVEL_3 {
         // The outbox records the end of a rollout only while it has a target.
-        lab.apply(super::outbox::subscribe("early"));
+        fixture.apply(super::outbox::subscribe("early"));
     }
     // Departures go last, or later commands for those hosts would be refused.
     let (last, first): (Vec<Act>, Vec<Act>) =
-        every_act().into_iter().partition(|act| matches!(act, Act::Depart { .. }));
+        sample_acts().into_iter().partition(|act| matches!(act, Act::Depart { .. }));
     for act in first.into_iter().chain(last).filter(|act| !matches!(act, Act::RaiseLevel { .. })) {
-        lab.apply(if level == 1 { act } else { act.with_default_caller(|| Caller::on(&h(1))) });
+        fixture.apply(if level == 1 { act } else { act.with_default_caller(|| Caller::on(&h(1))) });
     }
     let history =
         RECORD.with_borrow(|record| record.iter().map(|entry| line(entry) + "\n").collect::<String>());
-    (history + &line(&lab.fleet), lab.fleet)
+    (history + &line(&fixture.fleet), fixture.fleet)
 }
 
 #[test]

@@ -83,43 +83,43 @@ fn run_now() -> Request {
     Request::RunJob { job: mail(), host: None }
 }
 
-fn stage(lab: &mut Lab, release: Release, downtime: bool) -> RolloutId {
+fn stage(fixture: &mut Fixture, release: Release, downtime: bool) -> RolloutId {
     let name = release.id.to_string();
     let options = PushOptions { downtime, ..PushOptions::default() };
-    lab.ask(Request::Push { release, policy: None, provenance: Provenance::default(), options });
-    lab.stages(&name);
-    let rollout = lab.active();
-    lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+    fixture.ask(Request::Push { release, policy: None, provenance: Provenance::default(), options });
+    fixture.report_staged(&name);
+    let rollout = fixture.active();
+    fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
     rollout
 }
 
 /// Two hosts with a job that is due every ten minutes, deployed at minute 5.
-fn scheduled() -> Lab {
-    let mut lab = Lab::newest(2);
-    stage(&mut lab, with_job("b", 10), false);
-    lab.finishes();
-    assert_eq!(tick(&mut lab, 5), None);
-    lab
+fn scheduled() -> Fixture {
+    let mut fixture = Fixture::at_newest_level(2);
+    stage(&mut fixture, with_job("b", 10), false);
+    fixture.finish_rollout();
+    assert_eq!(tick(&mut fixture, 5), None);
+    fixture
 }
 
 /// The job has been running on h1 since minute 10.
-fn running() -> (Lab, JobRun) {
-    let mut lab = scheduled();
-    let run = tick(&mut lab, 10).unwrap();
-    assert_eq!(start(&mut lab, &run), Reply::Done);
-    (lab, run)
+fn running() -> (Fixture, JobRun) {
+    let mut fixture = scheduled();
+    let run = tick(&mut fixture, 10).unwrap();
+    assert_eq!(start(&mut fixture, &run), Reply::Done);
+    (fixture, run)
 }
 
-fn plan_jobs(lab: &Lab, leader_clock: u64, voter_clock: u64) -> JobPlan {
+fn plan_jobs(fixture: &Fixture, leader_clock: u64, voter_clock: u64) -> JobPlan {
     let now = Timestamp(0);
     let mut sightings = Sightings::new(Duration::from_secs(30), now);
     sightings.set_voters(h(1), [h(1), h(2)].into());
     sightings.hear(&h(1), now);
     sightings.hear(&h(2), now);
     sightings.record_clock(&h(2), minute(voter_clock), now);
-    let holds = plan(&lab.fleet, &sightings, now).holds;
+    let holds = plan(&fixture.fleet, &sightings, now).holds;
     let planner = JobPlanner {
-        fleet: &lab.fleet,
+        fleet: &fixture.fleet,
         sightings: &sightings,
         holds: holds.iter().map(|(hold, _)| hold).collect(),
         now,
@@ -130,93 +130,93 @@ fn plan_jobs(lab: &Lab, leader_clock: u64, voter_clock: u64) -> JobPlan {
 }
 
 /// Applies the leader's steps at this minute. Returns the grant that waits for its start.
-fn tick(lab: &mut Lab, at: u64) -> Option<JobRun> {
-    while let Some(act) = plan_jobs(lab, at, at).acts.pop() {
-        let reply = lab.apply(act);
+fn tick(fixture: &mut Fixture, at: u64) -> Option<JobRun> {
+    while let Some(act) = plan_jobs(fixture, at, at).acts.pop() {
+        let reply = fixture.apply(act);
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
     }
-    lab.service().jobs.get(&mail())?.lock.clone().filter(|run| !run.started)
+    fixture.service().jobs.get(&mail())?.lock.clone().filter(|run| !run.started)
 }
 
-fn wait(lab: &Lab, at: u64) -> Option<JobWait> {
-    plan_jobs(lab, at, at).outlooks[&(web(), mail())].wait.clone()
+fn wait(fixture: &Fixture, at: u64) -> Option<JobWait> {
+    plan_jobs(fixture, at, at).outlooks[&(web(), mail())].wait.clone()
 }
 
-fn report(lab: &mut Lab, host: &HostId, report: JobReport) -> Reply {
-    lab.apply(Act::Report { host: host.clone(), service: web(), report: Report::Job(report) })
+fn report(fixture: &mut Fixture, host: &HostId, report: JobReport) -> Reply {
+    fixture.apply(Act::Report { host: host.clone(), service: web(), report: Report::Job(report) })
 }
 
-fn start(lab: &mut Lab, run: &JobRun) -> Reply {
-    report(lab, &run.host, JobReport::Start { job: mail(), fence: run.fence })
+fn start(fixture: &mut Fixture, run: &JobRun) -> Reply {
+    report(fixture, &run.host, JobReport::Start { job: mail(), fence: run.fence })
 }
 
-fn succeed(lab: &mut Lab, run: &JobRun, minutes: u64) {
+fn succeed(fixture: &mut Fixture, run: &JobRun, minutes: u64) {
     let duration = Duration::from_secs(minutes * 60);
     let ended = JobReport::Ended { job: mail(), fence: run.fence, end: JobEnd::Succeeded, duration };
-    assert_eq!(report(lab, &run.host, ended), Reply::Done);
+    assert_eq!(report(fixture, &run.host, ended), Reply::Done);
 }
 
 #[test]
 fn due_time_starts_once() {
-    let (mut lab, run) = running();
-    assert_refused(&start(&mut lab, &run), "not now");
-    succeed(&mut lab, &run, 1);
+    let (mut fixture, run) = running();
+    assert_refused(&start(&mut fixture, &run), "not now");
+    succeed(&mut fixture, &run, 1);
     for at in [11, 3, 10] {
-        assert_eq!(tick(&mut lab, at), None, "minute {at}");
+        assert_eq!(tick(&mut fixture, at), None, "minute {at}");
     }
     let step = JobStep::Grant { host: h(2), due: minute(10), now: minute(10) };
-    assert_refused(&lab.apply(Act::Job { service: web(), job: mail(), step }), "not now");
-    assert_eq!(lab.service().jobs[&mail()].last_success, Some(minute(11)));
+    assert_refused(&fixture.apply(Act::Job { service: web(), job: mail(), step }), "not now");
+    assert_eq!(fixture.service().jobs[&mail()].last_success, Some(minute(11)));
 }
 
 #[test]
 fn due_time_during_a_run_is_skipped() {
-    let (mut lab, run) = running();
-    assert_eq!(tick(&mut lab, 20), None);
-    assert_refused(&lab.ask(run_now()), "not now");
-    succeed(&mut lab, &run, 12);
-    assert_eq!(tick(&mut lab, 22), None);
-    assert_eq!(lab.service().jobs[&mail()].last_skipped, Some(minute(20)));
-    assert!(tick(&mut lab, 30).is_some());
+    let (mut fixture, run) = running();
+    assert_eq!(tick(&mut fixture, 20), None);
+    assert_refused(&fixture.ask(run_now()), "not now");
+    succeed(&mut fixture, &run, 12);
+    assert_eq!(tick(&mut fixture, 22), None);
+    assert_eq!(fixture.service().jobs[&mail()].last_skipped, Some(minute(20)));
+    assert!(tick(&mut fixture, 30).is_some());
 }
 
 #[test]
 fn only_the_latest_missed_time_runs() {
-    let (mut lab, run) = running();
-    succeed(&mut lab, &run, 1);
-    assert_eq!(tick(&mut lab, 95).unwrap().trigger, JobTrigger::Due(minute(90)));
+    let (mut fixture, run) = running();
+    succeed(&mut fixture, &run, 1);
+    assert_eq!(tick(&mut fixture, 95).unwrap().trigger, JobTrigger::Due(minute(90)));
 }
 
 #[test]
 fn unstarted_grant_moves_off_a_silent_host() {
-    let mut lab = scheduled();
-    let first = tick(&mut lab, 10).unwrap();
-    lab.silent(1);
-    let second = tick(&mut lab, 11).unwrap();
+    let mut fixture = scheduled();
+    let first = tick(&mut fixture, 10).unwrap();
+    fixture.mark_silent(1);
+    let second = tick(&mut fixture, 11).unwrap();
     assert_eq!((&second.host, &second.trigger), (&h(2), &first.trigger));
-    assert_refused(&start(&mut lab, &first), "not now");
+    assert_refused(&start(&mut fixture, &first), "not now");
 }
 
 #[test]
 fn lost_host_keeps_the_lock_until_it_is_broken_or_departs() {
-    let (mut lab, run) = running();
-    lab.silent(1);
-    assert_eq!(tick(&mut lab, 500), None);
-    let mut departed = lab.clone();
+    let (mut fixture, run) = running();
+    fixture.mark_silent(1);
+    assert_eq!(tick(&mut fixture, 500), None);
+    let mut departed = fixture.clone();
     departed.terminate(1);
-    lab.ask(Request::BreakGrant { lock: Lock::Job(mail()), fence: run.fence });
-    for mut lab in [lab, departed] {
-        assert_eq!(tick(&mut lab, 500).unwrap().host, h(2));
+    fixture.ask(Request::BreakGrant { lock: Lock::Job(mail()), fence: run.fence });
+    for mut fixture in [fixture, departed] {
+        assert_eq!(tick(&mut fixture, 500).unwrap().host, h(2));
     }
 }
 
 #[test]
 fn changed_schedule_starts_from_now() {
-    let mut lab = scheduled();
-    stage(&mut lab, with_job("c", 7), false);
-    lab.finishes();
-    assert_eq!(tick(&mut lab, 8), None);
-    assert_eq!(tick(&mut lab, 14).unwrap().release.id, id("c"));
+    let mut fixture = scheduled();
+    stage(&mut fixture, with_job("c", 7), false);
+    fixture.finish_rollout();
+    assert_eq!(tick(&mut fixture, 8), None);
+    assert_eq!(tick(&mut fixture, 14).unwrap().release.id, id("c"));
 }
 
 #[test]
@@ -228,95 +228,95 @@ fn leader_with_a_wrong_clock_grants_nothing() {
 
 #[test]
 fn enabling_jobs_runs_no_missed_time() {
-    let mut lab = scheduled();
+    let mut fixture = scheduled();
     for host in [1, 2] {
         let mut opted_out = enrolment(host, &format!("state-{host}"));
         opted_out.declares.get_mut(&web()).unwrap().declines_jobs = true;
-        lab.apply(Act::Enrol(opted_out));
+        fixture.apply(Act::Enrol(opted_out));
     }
-    assert_eq!(tick(&mut lab, 10), None);
-    assert_eq!(wait(&lab, 10), Some(JobWait::Disabled));
-    lab.enrol(2);
-    assert_eq!(tick(&mut lab, 15), None);
-    assert_eq!(tick(&mut lab, 20).unwrap().host, h(2));
+    assert_eq!(tick(&mut fixture, 10), None);
+    assert_eq!(wait(&fixture, 10), Some(JobWait::Disabled));
+    fixture.enrol(2);
+    assert_eq!(tick(&mut fixture, 15), None);
+    assert_eq!(tick(&mut fixture, 20).unwrap().host, h(2));
 }
 
 #[test]
 fn migration_and_stop_refuse_a_granted_start() {
-    let mut lab = scheduled();
-    let run = tick(&mut lab, 10).unwrap();
-    let mut stopped = lab.clone();
+    let mut fixture = scheduled();
+    let run = tick(&mut fixture, 10).unwrap();
+    let mut stopped = fixture.clone();
     stopped.ask(Request::Stop);
     assert_eq!(start(&mut stopped, &run), Reply::Refused(JobWait::Stopped.into()));
-    stage(&mut lab, with_job("m", 10), false);
-    lab.grant_migration(2, "m").unwrap();
-    assert_eq!(start(&mut lab, &run), Reply::Refused(JobWait::Migration.into()));
-    lab.migration_ended(2, MigrationEnd::Succeeded);
-    assert_eq!(start(&mut lab, &run), Reply::Done);
+    stage(&mut fixture, with_job("m", 10), false);
+    fixture.grant_migration(2, "m").unwrap();
+    assert_eq!(start(&mut fixture, &run), Reply::Refused(JobWait::Migration.into()));
+    fixture.end_migration(2, MigrationEnd::Succeeded);
+    assert_eq!(start(&mut fixture, &run), Reply::Done);
 }
 
 #[test]
 fn downtime_waits_for_a_running_job() {
-    let (mut lab, run) = running();
-    let rollout = stage(&mut lab, with_job("m", 10), true);
+    let (mut fixture, run) = running();
+    let rollout = stage(&mut fixture, with_job("m", 10), true);
     let stop = Step::StopHost { rollout, host: h(2) };
-    assert!(lab.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1"));
-    succeed(&mut lab, &run, 1);
-    lab.step(stop).unwrap();
-    assert_eq!(wait(&lab, 20), Some(JobWait::Downtime));
+    assert!(fixture.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1"));
+    succeed(&mut fixture, &run, 1);
+    fixture.step(stop).unwrap();
+    assert_eq!(wait(&fixture, 20), Some(JobWait::Downtime));
 }
 
 #[test]
 fn rise_of_the_floor_waits_for_a_running_job() {
     let schema = |generation, tolerates| Some(Schema { generation, tolerates, ..Schema::default() });
-    let (mut lab, run) = running();
-    stage(&mut lab, Release { schema: schema(1, 0), ..with_job("c", 10) }, false);
-    lab.finishes();
-    stage(&mut lab, Release { schema: schema(2, 1), ..with_job("m", 10) }, false);
-    assert!(lab.grant_migration(2, "m").unwrap_err().to_string().contains("the job mail"));
-    succeed(&mut lab, &run, 1);
-    lab.grant_migration(2, "m").unwrap();
+    let (mut fixture, run) = running();
+    stage(&mut fixture, Release { schema: schema(1, 0), ..with_job("c", 10) }, false);
+    fixture.finish_rollout();
+    stage(&mut fixture, Release { schema: schema(2, 1), ..with_job("m", 10) }, false);
+    assert!(fixture.grant_migration(2, "m").unwrap_err().to_string().contains("the job mail"));
+    succeed(&mut fixture, &run, 1);
+    fixture.grant_migration(2, "m").unwrap();
 }
 
 #[test]
 fn rollback_removes_the_job_without_waiting() {
-    let (mut lab, run) = running();
-    lab.ask(Request::Rollback);
-    lab.stages("a");
-    lab.step(Step::EndStaging { rollout: lab.active(), dropped: Vec::new() }).unwrap();
-    lab.finishes();
-    succeed(&mut lab, &run, 1);
-    assert_eq!(tick(&mut lab, 20), None);
-    tick(&mut lab, 2000);
-    assert!(lab.service().jobs.is_empty());
+    let (mut fixture, run) = running();
+    fixture.ask(Request::Rollback);
+    fixture.report_staged("a");
+    fixture.step(Step::EndStaging { rollout: fixture.active(), dropped: Vec::new() }).unwrap();
+    fixture.finish_rollout();
+    succeed(&mut fixture, &run, 1);
+    assert_eq!(tick(&mut fixture, 20), None);
+    tick(&mut fixture, 2000);
+    assert!(fixture.service().jobs.is_empty());
 }
 
 #[test]
 fn recovery_starts_from_now_and_learns_of_lost_grants() {
     let (_, lost) = running();
-    let mut lab = scheduled();
+    let mut fixture = scheduled();
     let from = Predecessor { cluster: "c1".parse().unwrap(), last: Revision(1), host: h(2), by: by("fire") };
-    lab.fleet.rebuild(RebuildParams {
+    fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(0),
         drawn: 1,
         gone: BTreeSet::new(),
         at: minute(25),
     });
-    lab.availability(2, Availability::In, Cause::Surroundings);
-    report(&mut lab, &h(2), JobReport::Running(Vec::new()));
-    assert_eq!(wait(&lab, 25), Some(JobWait::Unreported(h(1))));
-    report(&mut lab, &h(1), JobReport::Running(vec![lost.clone()]));
-    assert_eq!(wait(&lab, 25), Some(JobWait::Running(h(1))));
-    succeed(&mut lab, &lost, 1);
-    assert_eq!(tick(&mut lab, 25), None);
-    assert!(tick(&mut lab, 30).is_some());
+    fixture.report_availability(2, Availability::In, Cause::Surroundings);
+    report(&mut fixture, &h(2), JobReport::Running(Vec::new()));
+    assert_eq!(wait(&fixture, 25), Some(JobWait::Unreported(h(1))));
+    report(&mut fixture, &h(1), JobReport::Running(vec![lost.clone()]));
+    assert_eq!(wait(&fixture, 25), Some(JobWait::Running(h(1))));
+    succeed(&mut fixture, &lost, 1);
+    assert_eq!(tick(&mut fixture, 25), None);
+    assert!(tick(&mut fixture, 30).is_some());
 }
 
 #[test]
 fn job_commands_need_level_5() {
-    let lab = Lab::serving(1);
+    let fixture = Fixture::serving(1);
     for act in sample_acts() {
-        assert!(lab.fleet.check_readable(&act).unwrap_err().to_string().contains("fleet level 5"));
+        assert!(fixture.fleet.check_readable(&act).unwrap_err().to_string().contains("fleet level 5"));
     }
 }

@@ -1,105 +1,105 @@
-//! P7: the release given to hosts that join after a push.
+//! Promise P7 (joiners): the release given to hosts that join after a push.
 
 use super::*;
 
 #[test]
 fn joiner_converges_on_the_last_completed_release() {
-    let mut lab = Lab::bare(2);
-    assert_step_refused(&lab.step(Step::Converge { host: h(1) }), "nothing before");
-    let mut lab = Lab::serving(2);
-    lab.enrol(3);
-    assert_step_refused(&lab.step(Step::Converge { host: h(3) }), "not staged");
-    lab.stages("a");
-    assert_eq!(lab.step(Step::Converge { host: h(3) }), Ok(()));
-    assert_step_refused(&lab.step(Step::Converge { host: h(3) }), "host not free");
-    lab.changes(3);
-    assert_eq!((lab.here(3).current_id(), lab.here(3).counted), (Some(&id("a")), true));
+    let mut fixture = Fixture::undeployed(2);
+    assert_step_refused(&fixture.step(Step::Converge { host: h(1) }), "nothing before");
+    let mut fixture = Fixture::serving(2);
+    fixture.enrol(3);
+    assert_step_refused(&fixture.step(Step::Converge { host: h(3) }), "not staged");
+    fixture.report_staged("a");
+    assert_eq!(fixture.step(Step::Converge { host: h(3) }), Ok(()));
+    assert_step_refused(&fixture.step(Step::Converge { host: h(3) }), "host not free");
+    fixture.finish_change(3);
+    assert_eq!((fixture.host_service(3).current_id(), fixture.host_service(3).counted), (Some(&id("a")), true));
 }
 
 #[test]
 fn hosts_in_the_active_rollout_do_not_converge() {
-    let mut lab = Lab::serving(2);
-    lab.staged("b");
-    assert_step_refused(&lab.step(Step::Converge { host: h(1) }), "host not free");
+    let mut fixture = Fixture::serving(2);
+    fixture.push_and_stage("b");
+    assert_step_refused(&fixture.step(Step::Converge { host: h(1) }), "host not free");
 }
 
 #[test]
 fn joiner_is_adopted_after_the_canary_soak() {
-    let mut lab = Lab::serving(2);
-    let rollout = lab.staged("b");
-    lab.enrol(3);
+    let mut fixture = Fixture::serving(2);
+    let rollout = fixture.push_and_stage("b");
+    fixture.enrol(3);
     let adopt = Step::Adopt { rollout, host: h(3) };
-    assert_step_refused(&lab.step(adopt.clone()), "not now");
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    assert_step_refused(&lab.step(adopt.clone()), "not now");
-    lab.end_wave();
-    assert_eq!(lab.step(adopt.clone()), Ok(()));
-    assert_step_refused(&lab.step(adopt), "not now");
-    assert_step_refused(&lab.step(Step::Adopt { rollout, host: h(2) }), "not now");
-    lab.stages("b");
-    lab.finishes();
-    assert_eq!(lab.here(3).current_id(), Some(&id("b")));
+    assert_step_refused(&fixture.step(adopt.clone()), "not now");
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    assert_step_refused(&fixture.step(adopt.clone()), "not now");
+    fixture.end_wave();
+    assert_eq!(fixture.step(adopt.clone()), Ok(()));
+    assert_step_refused(&fixture.step(adopt), "not now");
+    assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(2) }), "not now");
+    fixture.report_staged("b");
+    fixture.finish_rollout();
+    assert_eq!(fixture.host_service(3).current_id(), Some(&id("b")));
 }
 
 #[test]
 fn terminated_canary_does_not_allow_adoption() {
-    let mut lab = Lab::serving(3);
-    let rollout = lab.staged("b");
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.begins(1);
-    lab.terminate(1);
-    lab.end_wave();
-    lab.enrol(4);
-    assert_step_refused(&lab.step(Step::Adopt { rollout, host: h(4) }), "not now");
+    let mut fixture = Fixture::serving(3);
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
+    fixture.terminate(1);
+    fixture.end_wave();
+    fixture.enrol(4);
+    assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(4) }), "not now");
 }
 
 #[test]
 fn excluded_or_drained_host_is_not_adopted() {
     for request in [Request::Exclude { host: h(3) }, Request::Drain { host: h(3) }] {
-        let mut lab = Lab::serving(2);
-        let rollout = lab.staged("b");
-        lab.wave(&[1]);
-        lab.grant(1).unwrap();
-        lab.changes(1);
-        lab.end_wave();
-        lab.enrol(3);
-        lab.ask(request);
-        assert_step_refused(&lab.step(Step::Adopt { rollout, host: h(3) }), "host not free");
-        lab.stages("a");
-        assert_step_refused(&lab.step(Step::Converge { host: h(3) }), "host not free");
+        let mut fixture = Fixture::serving(2);
+        let rollout = fixture.push_and_stage("b");
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture.finish_change(1);
+        fixture.end_wave();
+        fixture.enrol(3);
+        fixture.ask(request);
+        assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(3) }), "host not free");
+        fixture.report_staged("a");
+        assert_step_refused(&fixture.step(Step::Converge { host: h(3) }), "host not free");
     }
 }
 
 #[test]
 fn joiner_is_adopted_once_all_original_hosts_are_gone() {
-    let mut lab = Lab::serving(1);
-    let rollout = lab.pushed("b");
-    lab.enrol(2);
-    assert_step_refused(&lab.step(Step::Adopt { rollout, host: h(2) }), "not now");
-    lab.terminate(1);
-    assert_eq!(lab.step(Step::Adopt { rollout, host: h(2) }), Ok(()), "an acknowledged push is not lost");
-    lab.stages("b");
-    assert_eq!(lab.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
-    lab.finishes();
-    assert_eq!(lab.outcome(rollout), Some(&Outcome::Completed));
+    let mut fixture = Fixture::serving(1);
+    let rollout = fixture.push_accepted("b");
+    fixture.enrol(2);
+    assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(2) }), "not now");
+    fixture.terminate(1);
+    assert_eq!(fixture.step(Step::Adopt { rollout, host: h(2) }), Ok(()), "an acknowledged push is not lost");
+    fixture.report_staged("b");
+    assert_eq!(fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
+    fixture.finish_rollout();
+    assert_eq!(fixture.outcome(rollout), Some(&Outcome::Completed));
 }
 
 #[test]
 fn restart_and_rollback_adopt_no_joiners() {
     for request in [Request::Restart, Request::Rollback] {
-        let mut lab = Lab::serving(2);
-        lab.completes("b");
-        let Reply::Accepted(rollout) = lab.ask(request.clone()) else { panic!("refused") };
-        lab.stages("a");
-        lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-        lab.wave(&[1]);
-        lab.grant(1).unwrap();
-        lab.changes(1);
-        lab.end_wave();
-        lab.enrol(3);
-        assert_step_refused(&lab.step(Step::Adopt { rollout, host: h(3) }), "not now");
+        let mut fixture = Fixture::serving(2);
+        fixture.deploy("b");
+        let Reply::Accepted(rollout) = fixture.ask(request.clone()) else { panic!("refused") };
+        fixture.report_staged("a");
+        fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture.finish_change(1);
+        fixture.end_wave();
+        fixture.enrol(3);
+        assert_step_refused(&fixture.step(Step::Adopt { rollout, host: h(3) }), "not now");
     }
 }

@@ -11,7 +11,7 @@ fn trust(number: u8, owner: Owner, at: u64, token: Option<Ticket>) -> Act {
     Act::Key(KeyChange::Trust { key: key(number), verified: Verified { owner, at: WallTime(at) }, token })
 }
 
-fn of_host(number: u8, host: u32) -> Act {
+fn trust_host(number: u8, host: u32) -> Act {
     trust(number, Owner::Host { host: h(host), address: [10, 0, 0, 1].into() }, 1, None)
 }
 
@@ -24,10 +24,10 @@ fn ticket() -> Option<Ticket> {
 }
 
 /// Sample keyring commands for the golden files.
-pub(super) fn every_act() -> Vec<Act> {
+pub(super) fn sample_acts() -> Vec<Act> {
     let [partition, account, name, session] = ["aws", "1", "Admin", "ann"].map(String::from);
     vec![
-        of_host(1, 1),
+        trust_host(1, 1),
         trust(2, job("ci"), 1, ticket()),
         trust(3, Owner::Aws { partition, account, is_role: true, name, session, is_local: true }, 1, None),
         Act::Key(KeyChange::Renew { old: key(1), new: key(4) }),
@@ -37,79 +37,79 @@ pub(super) fn every_act() -> Vec<Act> {
     ]
 }
 
-fn keys(lab: &Lab) -> Vec<u8> {
-    lab.fleet.keyring.keys.keys().map(|key| key.0[0]).collect()
+fn keys(fixture: &Fixture) -> Vec<u8> {
+    fixture.fleet.keyring.keys.keys().map(|key| key.0[0]).collect()
 }
 
 /// Two hosts with the keys 1 and 2.
-fn keyed() -> Lab {
-    let mut lab = Lab::serving(2);
-    assert_refused(&lab.apply(of_host(1, 1)), "not now");
-    lab.apply(Act::RaiseLevel { level: 2 });
-    lab.apply(of_host(1, 1));
-    lab.apply(of_host(2, 2));
-    lab
+fn with_host_keys() -> Fixture {
+    let mut fixture = Fixture::serving(2);
+    assert_refused(&fixture.apply(trust_host(1, 1)), "not now");
+    fixture.apply(Act::RaiseLevel { level: 2 });
+    fixture.apply(trust_host(1, 1));
+    fixture.apply(trust_host(2, 2));
+    fixture
 }
 
 #[test]
 fn second_host_key_is_accepted_only_after_removal() {
-    let mut lab = keyed();
-    assert_refused(&lab.apply(of_host(3, 1)), "second key");
-    let events = lab.fleet.events.len();
+    let mut fixture = with_host_keys();
+    assert_refused(&fixture.apply(trust_host(3, 1)), "second key");
+    let events = fixture.fleet.events.len();
     for number in [3, 4] {
-        lab.apply(Act::Key(KeyChange::Contest { host: h(1), key: key(number) }));
+        fixture.apply(Act::Key(KeyChange::Contest { host: h(1), key: key(number) }));
     }
-    assert_eq!((keys(&lab), lab.fleet.events.len()), (vec![1, 2], events + 1));
-    lab.apply(Act::Depart { host: h(1), evidence: Evidence::Removed(by("a new disk")) });
-    lab.terminate(2);
-    assert!(keys(&lab).is_empty());
-    assert_eq!(lab.apply(of_host(3, 1)), Reply::Done);
-    assert_eq!(lab.apply(of_host(2, 2)), Reply::Refused(Refusal::Terminated { host: h(2) }));
-    lab.apply(of_host(9, 9));
-    assert_eq!([lab.terminate(1), lab.terminate(9)], [Reply::Done, Reply::Done]);
-    assert!(keys(&lab).is_empty(), "neither has enrolled with its key");
+    assert_eq!((keys(&fixture), fixture.fleet.events.len()), (vec![1, 2], events + 1));
+    fixture.apply(Act::Depart { host: h(1), evidence: Evidence::Removed(by("a new disk")) });
+    fixture.terminate(2);
+    assert!(keys(&fixture).is_empty());
+    assert_eq!(fixture.apply(trust_host(3, 1)), Reply::Done);
+    assert_eq!(fixture.apply(trust_host(2, 2)), Reply::Refused(Refusal::Terminated { host: h(2) }));
+    fixture.apply(trust_host(9, 9));
+    assert_eq!([fixture.terminate(1), fixture.terminate(9)], [Reply::Done, Reply::Done]);
+    assert!(keys(&fixture).is_empty(), "neither has enrolled with its key");
 }
 
 #[test]
 fn renewal_cannot_take_another_owners_key() {
-    let mut lab = keyed();
+    let mut fixture = with_host_keys();
     let renew = |old, new| Act::Key(KeyChange::Renew { old: key(old), new: key(new) });
     for act in [renew(1, 2), renew(9, 3), trust(2, job("ci"), 1, None)] {
-        assert_refused(&lab.apply(act), "not allowed");
+        assert_refused(&fixture.apply(act), "not allowed");
     }
-    lab.apply(renew(1, 3));
-    assert_eq!(keys(&lab), [1, 2, 3]);
-    lab.apply(renew(3, 3));
-    assert_eq!(keys(&lab), [2, 3]);
+    fixture.apply(renew(1, 3));
+    assert_eq!(keys(&fixture), [1, 2, 3]);
+    fixture.apply(renew(3, 3));
+    assert_eq!(keys(&fixture), [2, 3]);
 }
 
 #[test]
 fn eviction_is_per_owner_and_spares_host_keys() {
-    let mut lab = keyed();
-    lab.apply(trust(3, job("quiet"), 1, None));
+    let mut fixture = with_host_keys();
+    fixture.apply(trust(3, job("quiet"), 1, None));
     for number in 10..=200 {
-        lab.apply(trust(number, job("busy"), number.into(), None));
+        fixture.apply(trust(number, job("busy"), number.into(), None));
     }
-    assert_eq!(keys(&lab)[..4], [1, 2, 3, 73]);
-    lab.apply(trust(3, job("another"), 2 * USER_KEY_TTL_MS, None));
-    assert_eq!(keys(&lab), [1, 2, 3], "an expired key is free for another owner");
+    assert_eq!(keys(&fixture)[..4], [1, 2, 3, 73]);
+    fixture.apply(trust(3, job("another"), 2 * USER_KEY_TTL_MS, None));
+    assert_eq!(keys(&fixture), [1, 2, 3], "an expired key is free for another owner");
 }
 
 #[test]
 fn tickets_are_single_use_across_snapshots() {
-    let mut lab = keyed();
+    let mut fixture = with_host_keys();
     let restart = Act::Ask { service: web(), by: by(""), request: Request::Restart };
     let restart = restart.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
-    assert_eq!(lab.apply(trust(3, job("ci"), 1, ticket())), Reply::Done);
-    assert!(matches!(lab.apply(restart.clone()), Reply::Accepted(_)));
-    lab.fleet = serde_json::from_str(&serde_json::to_string(&lab.fleet).unwrap()).unwrap();
-    assert_refused(&lab.apply(trust(4, job("ci"), 1, ticket())), "not allowed");
-    assert_refused(&lab.apply(restart), "not allowed");
+    assert_eq!(fixture.apply(trust(3, job("ci"), 1, ticket())), Reply::Done);
+    assert!(matches!(fixture.apply(restart.clone()), Reply::Accepted(_)));
+    fixture.fleet = serde_json::from_str(&serde_json::to_string(&fixture.fleet).unwrap()).unwrap();
+    assert_refused(&fixture.apply(trust(4, job("ci"), 1, ticket())), "not allowed");
+    assert_refused(&fixture.apply(restart), "not allowed");
 
-    let mut lab = keyed();
+    let mut fixture = with_host_keys();
     let pause = Act::Ask { service: web(), by: by(""), request: Request::Pause };
     let pause = pause.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
-    assert_eq!(lab.apply(pause.clone()), Reply::Refused(Refusal::NoRollout));
-    lab.push("b");
-    assert_refused(&lab.apply(pause), "not allowed");
+    assert_eq!(fixture.apply(pause.clone()), Reply::Refused(Refusal::NoRollout));
+    fixture.push("b");
+    assert_refused(&fixture.apply(pause), "not allowed");
 }

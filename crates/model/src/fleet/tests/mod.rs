@@ -44,7 +44,7 @@ use crate::{Fence, Policy, Release, ReleaseId, RolloutId, time::WallTime};
 
 /// A fleet under test, with a proposer's sequence number.
 #[derive(Debug, Clone)]
-pub(super) struct Lab {
+pub(super) struct Fixture {
     pub(super) fleet: Fleet,
     sequence: u64,
 }
@@ -114,14 +114,14 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
     }
 }
 
-impl Lab {
+impl Fixture {
     /// Hosts `h1` to `hn`, with nothing deployed.
-    pub(super) fn bare(hosts: u32) -> Self {
-        let mut lab = Self { fleet: Fleet::default(), sequence: 0 };
+    pub(super) fn undeployed(hosts: u32) -> Self {
+        let mut fixture = Self { fleet: Fleet::default(), sequence: 0 };
         for host in 1..=hosts {
-            lab.enrol(host);
+            fixture.enrol(host);
         }
-        lab
+        fixture
     }
 
     /// Hosts that all serve `a`, which has completed.
@@ -130,17 +130,17 @@ impl Lab {
     }
 
     pub(super) fn serving_with(hosts: u32, policy: Policy) -> Self {
-        let mut lab = Self::bare(hosts);
-        lab.ask(Request::SetPolicy { policy });
-        lab.completes("a");
-        lab
+        let mut fixture = Self::undeployed(hosts);
+        fixture.ask(Request::SetPolicy { policy });
+        fixture.deploy("a");
+        fixture
     }
 
     /// Hosts that serve `a` at the newest fleet level.
-    pub(super) fn newest(hosts: u32) -> Self {
-        let mut lab = Self::serving(hosts);
-        assert_eq!(lab.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
-        lab
+    pub(super) fn at_newest_level(hosts: u32) -> Self {
+        let mut fixture = Self::serving(hosts);
+        assert_eq!(fixture.apply(Act::RaiseLevel { level: SUPPORTED_LEVEL }), Reply::Done);
+        fixture
     }
 
     pub(super) fn apply(&mut self, act: Act) -> Reply {
@@ -195,7 +195,7 @@ impl Lab {
     }
 
     /// Pushes a release, and panics unless it is accepted.
-    pub(super) fn pushed(&mut self, name: &str) -> RolloutId {
+    pub(super) fn push_accepted(&mut self, name: &str) -> RolloutId {
         match self.push(name) {
             Reply::Accepted(rollout) => rollout,
             reply => panic!("push of {name}: {reply:?}"),
@@ -218,15 +218,15 @@ impl Lab {
         self.apply(Act::Depart { host: h(host), evidence: Evidence::Terminated })
     }
 
-    pub(super) fn silent(&mut self, host: u32) -> Reply {
+    pub(super) fn mark_silent(&mut self, host: u32) -> Reply {
         self.apply(Act::Silent { host: h(host) })
     }
 
     pub(super) fn report_out(&mut self, host: u32, cause: Cause) -> Reply {
-        self.availability(host, Availability::Out, cause)
+        self.report_availability(host, Availability::Out, cause)
     }
 
-    pub(super) fn availability(&mut self, host: u32, availability: Availability, cause: Cause) -> Reply {
+    pub(super) fn report_availability(&mut self, host: u32, availability: Availability, cause: Cause) -> Reply {
         let reason = "it was seen".to_owned();
         self.report(host, Report::Availability { availability, cause, reason, tail: "".into(), of: None })
     }
@@ -235,12 +235,12 @@ impl Lab {
         &self.fleet.services[&web()]
     }
 
-    pub(super) fn here(&self, host: u32) -> &HostService {
+    pub(super) fn host_service(&self, host: u32) -> &HostService {
         &self.fleet.hosts[&h(host)].services[&web()]
     }
 
     pub(super) fn fence(&self, host: u32) -> Fence {
-        self.here(host).change.as_ref().unwrap_or_else(|| panic!("h{host} has no change")).fence
+        self.host_service(host).change.as_ref().unwrap_or_else(|| panic!("h{host} has no change")).fence
     }
 
     pub(super) fn rollout(&self, id: RolloutId) -> &Rollout {
@@ -260,7 +260,7 @@ impl Lab {
     }
 
     /// Reports the release as staged on every host.
-    pub(super) fn stages(&mut self, name: &str) {
+    pub(super) fn report_staged(&mut self, name: &str) {
         let hosts: Vec<HostId> = self.fleet.present().map(|(host, _)| host.clone()).collect();
         for host in hosts {
             let report = Report::Staged { release: id(name) };
@@ -269,14 +269,14 @@ impl Lab {
     }
 
     /// Pushes, stages, and ends staging.
-    pub(super) fn staged(&mut self, name: &str) -> RolloutId {
-        let rollout = self.pushed(name);
-        self.stages(name);
+    pub(super) fn push_and_stage(&mut self, name: &str) -> RolloutId {
+        let rollout = self.push_accepted(name);
+        self.report_staged(name);
         assert_eq!(self.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()), "end of staging");
         rollout
     }
 
-    pub(super) fn wave(&mut self, hosts: &[u32]) {
+    pub(super) fn start_wave(&mut self, hosts: &[u32]) {
         let hosts = hosts.iter().copied().map(h).collect();
         let rollout = self.active();
         assert_eq!(self.step(Step::StartWave { rollout, hosts }), Ok(()), "start of a wave");
@@ -293,57 +293,57 @@ impl Lab {
     }
 
     /// Moves the host's change through these phases.
-    pub(super) fn moves(&mut self, host: u32, phases: &[PhaseKind]) {
+    pub(super) fn report_phases(&mut self, host: u32, phases: &[PhaseKind]) {
         for &to in phases {
             let fence = self.fence(host);
-            let from = self.here(host).change.as_ref().unwrap().phase;
+            let from = self.host_service(host).change.as_ref().unwrap().phase;
             let reply = self.report(host, Report::Moved { fence, from, to, reason: None });
             assert_eq!(reply, Reply::Done, "h{host} from {from} to {to}");
         }
     }
 
     /// Starts the change of a host that has a slot.
-    pub(super) fn begins(&mut self, host: u32) {
-        self.moves(host, &[PhaseKind::Draining]);
+    pub(super) fn begin_change(&mut self, host: u32) {
+        self.report_phases(host, &[PhaseKind::Draining]);
     }
 
     /// Drains a serving host.
-    pub(super) fn parks(&mut self, host: u32) {
+    pub(super) fn drain(&mut self, host: u32) {
         self.ask(Request::Drain { host: h(host) });
         self.step(Step::Park { host: h(host) }).unwrap();
-        self.moves(host, &[PhaseKind::Draining, PhaseKind::Stopping]);
+        self.report_phases(host, &[PhaseKind::Draining, PhaseKind::Stopping]);
         let fence = self.fence(host);
         self.report(host, Report::Parked { fence });
     }
 
     /// Completes the change of a host that has a slot.
-    pub(super) fn changes(&mut self, host: u32) {
-        if self.here(host).change.as_ref().is_some_and(|change| change.phase == PhaseKind::Granted) {
-            self.begins(host);
+    pub(super) fn finish_change(&mut self, host: u32) {
+        if self.host_service(host).change.as_ref().is_some_and(|change| change.phase == PhaseKind::Granted) {
+            self.begin_change(host);
         }
         let fence = self.fence(host);
-        assert_eq!(self.report(host, Report::Changed { fence }), Reply::Done, "h{host} has changed");
+        assert_eq!(self.report(host, Report::Changed { fence }), Reply::Done, "Changed report of h{host}");
     }
 
-    pub(super) fn fails(&mut self, host: u32) {
+    pub(super) fn report_failed(&mut self, host: u32) {
         let fence = self.fence(host);
         let report = Report::Failed { fence, failure: failure(Cause::Release) };
-        assert_eq!(self.report(host, report), Reply::Done, "h{host} has failed");
+        assert_eq!(self.report(host, report), Reply::Done, "Failed report of h{host}");
     }
 
-    pub(super) fn reverts(&mut self, host: u32) {
+    pub(super) fn report_reverted(&mut self, host: u32) {
         let fence = self.fence(host);
-        assert_eq!(self.report(host, Report::Reverted { fence }), Reply::Done, "h{host} is back");
+        assert_eq!(self.report(host, Report::Reverted { fence }), Reply::Done, "Reverted report of h{host}");
     }
 
-    pub(super) fn stuck(&mut self, host: u32, cause: Cause) {
+    pub(super) fn report_stuck(&mut self, host: u32, cause: Cause) {
         let fence = self.fence(host);
         let report = Report::Stuck { fence, failure: failure(cause) };
-        assert_eq!(self.report(host, report), Reply::Done, "h{host} is stuck");
+        assert_eq!(self.report(host, report), Reply::Done, "Stuck report of h{host}");
     }
 
     /// Rolls all open parts of the active rollout, one host at a time, until it is complete.
-    pub(super) fn finishes(&mut self) {
+    pub(super) fn finish_rollout(&mut self) {
         let rollout = self.active();
         loop {
             let open = |part: &Part| part.state == PartState::Pending;
@@ -356,22 +356,22 @@ impl Lab {
                 if !self.rollout(rollout).wave_soaked {
                     self.end_wave();
                 }
-                self.wave(&[number]);
+                self.start_wave(&[number]);
             }
             assert_eq!(self.grant(number), Ok(()), "grant for {host}");
-            self.changes(number);
+            self.finish_change(number);
         }
         assert_eq!(self.step(Step::Complete { rollout }), Ok(()), "completion");
     }
 
     /// Pushes a release and completes its rollout, including any migration.
-    pub(super) fn completes(&mut self, name: &str) -> RolloutId {
-        let rollout = self.staged(name);
+    pub(super) fn deploy(&mut self, name: &str) -> RolloutId {
+        let rollout = self.push_and_stage(name);
         if release(name).migrates {
-            self.migrates(1, name, MigrationEnd::Succeeded);
+            self.run_migration(1, name, MigrationEnd::Succeeded);
             assert_eq!(self.step(Step::EndMigrating { rollout }), Ok(()), "end of migrating");
         }
-        self.finishes();
+        self.finish_rollout();
         rollout
     }
 
@@ -379,16 +379,16 @@ impl Lab {
         self.step(Step::GrantMigration { host: h(host), release: id(name) })
     }
 
-    pub(super) fn migration_ended(&mut self, host: u32, end: MigrationEnd) -> Reply {
+    pub(super) fn end_migration(&mut self, host: u32, end: MigrationEnd) -> Reply {
         let fence = self.service().migration_lock.as_ref().expect("the lock should be held").fence;
         self.report(host, Report::MigrationEnded { fence, end, tail: "log".into() })
     }
 
-    pub(super) fn migrates(&mut self, host: u32, name: &str, end: MigrationEnd) {
+    pub(super) fn run_migration(&mut self, host: u32, name: &str, end: MigrationEnd) {
         assert_eq!(self.grant_migration(host, name), Ok(()), "migration lock for h{host}");
         let fence = self.service().migration_lock.as_ref().unwrap().fence;
         assert_eq!(self.report(host, Report::MigrationStarted { fence }), Reply::Done);
-        assert_eq!(self.migration_ended(host, end), Reply::Done);
+        assert_eq!(self.end_migration(host, end), Reply::Done);
     }
 }
 

@@ -16,188 +16,188 @@ fn overrides_require_a_reason() {
         Request::Exclude { host: h(1) },
     ];
     for request in table {
-        let mut lab = Lab::serving(1);
+        let mut fixture = Fixture::serving(1);
         let act = Act::Ask { service: web(), by: by(" "), request: request.clone() };
-        assert_refused(&lab.apply(act), "reason missing");
+        assert_refused(&fixture.apply(act), "reason missing");
     }
 }
 
 #[test]
 fn pause_resume_and_abort_need_a_rollout() {
     for request in [Request::Pause, Request::Resume, Request::Abort { leave: false }] {
-        assert_refused(&Lab::serving(1).ask(request), "no rollout");
+        assert_refused(&Fixture::serving(1).ask(request), "no rollout");
     }
-    let mut lab = Lab::serving(1);
-    lab.pushed("b");
-    assert_refused(&lab.ask(Request::Resume), "not now");
+    let mut fixture = Fixture::serving(1);
+    fixture.push_accepted("b");
+    assert_refused(&fixture.ask(Request::Resume), "not now");
 }
 
 #[test]
 fn pause_revokes_only_unstarted_grants() {
-    let mut lab = Lab::serving_with(3, policy(2));
-    let rollout = lab.staged("b");
-    lab.wave(&[1, 2, 3]);
-    lab.grant(1).unwrap();
-    lab.grant(2).unwrap();
-    lab.begins(1);
-    lab.ask(Request::Pause);
-    assert_eq!((lab.here(2).change.clone(), lab.part(rollout, 2)), (None, PartState::Pending));
-    assert_step_refused(&lab.grant(2), "outdated");
-    lab.changes(1);
-    lab.ask(Request::Resume);
-    lab.finishes();
+    let mut fixture = Fixture::serving_with(3, policy(2));
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3]);
+    fixture.grant(1).unwrap();
+    fixture.grant(2).unwrap();
+    fixture.begin_change(1);
+    fixture.ask(Request::Pause);
+    assert_eq!((fixture.host_service(2).change.clone(), fixture.part(rollout, 2)), (None, PartState::Pending));
+    assert_step_refused(&fixture.grant(2), "outdated");
+    fixture.finish_change(1);
+    fixture.ask(Request::Resume);
+    fixture.finish_rollout();
 }
 
 #[test]
 fn early_abort_needs_no_rollback() {
-    type Prepare = fn(&mut Lab);
+    type Prepare = fn(&mut Fixture);
     let table: &[(&str, Prepare)] = &[
-        ("staging", |lab| {
-            lab.pushed("b");
+        ("staging", |fixture| {
+            fixture.push_accepted("b");
         }),
-        ("migrating", |lab| {
-            lab.staged("m1");
+        ("migrating", |fixture| {
+            fixture.push_and_stage("m1");
         }),
-        ("migration unknown", |lab| {
-            lab.staged("m1");
-            lab.migrates(1, "m1", MigrationEnd::Unknown { reason: "lost".into() });
+        ("migration unknown", |fixture| {
+            fixture.push_and_stage("m1");
+            fixture.run_migration(1, "m1", MigrationEnd::Unknown { reason: "lost".into() });
         }),
-        ("rolling, no wave yet", |lab| {
-            lab.staged("b");
+        ("rolling, no wave yet", |fixture| {
+            fixture.push_and_stage("b");
         }),
     ];
-    for (what, prepare) in table {
-        let mut lab = Lab::serving(2);
-        prepare(&mut lab);
-        let rollout = lab.active();
-        assert_eq!(lab.ask(Request::Abort { leave: false }), Reply::Done, "{what}");
-        assert_eq!(lab.outcome(rollout), Some(&Outcome::Aborted), "{what}");
-        assert_eq!((lab.service().active, lab.service().mixed), (None, false), "{what}");
-        assert!(lab.service().quarantine.is_empty(), "{what}");
+    for (case, prepare) in table {
+        let mut fixture = Fixture::serving(2);
+        prepare(&mut fixture);
+        let rollout = fixture.active();
+        assert_eq!(fixture.ask(Request::Abort { leave: false }), Reply::Done, "{case}");
+        assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted), "{case}");
+        assert_eq!((fixture.service().active, fixture.service().mixed), (None, false), "{case}");
+        assert!(fixture.service().quarantine.is_empty(), "{case}");
     }
 }
 
-fn half_way() -> (Lab, RolloutId) {
-    let mut lab = Lab::serving_with(3, policy(2));
-    let rollout = lab.staged("b");
-    lab.wave(&[1, 2, 3]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    (lab, rollout)
+fn mid_rollout() -> (Fixture, RolloutId) {
+    let mut fixture = Fixture::serving_with(3, policy(2));
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    (fixture, rollout)
 }
 
 #[test]
 fn abort_rolls_back_and_cannot_be_aborted() {
-    let (mut lab, rollout) = half_way();
-    lab.ask(Request::Abort { leave: false });
-    assert!(lab.here(2).change.as_ref().unwrap().revert);
-    assert_refused(&lab.ask(Request::Abort { leave: false }), "busy");
-    lab.moves(2, &[PhaseKind::Reverting]);
-    lab.reverts(2);
-    lab.finishes();
-    assert_eq!(lab.outcome(rollout), Some(&Outcome::Aborted));
-    assert_eq!(lab.here(1).current_id(), Some(&id("a")));
-    assert!(lab.service().quarantine.is_empty());
+    let (mut fixture, rollout) = mid_rollout();
+    fixture.ask(Request::Abort { leave: false });
+    assert!(fixture.host_service(2).change.as_ref().unwrap().revert);
+    assert_refused(&fixture.ask(Request::Abort { leave: false }), "busy");
+    fixture.report_phases(2, &[PhaseKind::Reverting]);
+    fixture.report_reverted(2);
+    fixture.finish_rollout();
+    assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
+    assert_eq!(fixture.host_service(1).current_id(), Some(&id("a")));
+    assert!(fixture.service().quarantine.is_empty());
 }
 
 #[test]
 fn abort_with_leave_marks_the_fleet_mixed() {
-    let (mut lab, rollout) = half_way();
-    lab.ask(Request::Abort { leave: true });
-    assert_eq!(lab.outcome(rollout), Some(&Outcome::Aborted));
-    assert!(lab.service().mixed);
-    lab.changes(2);
-    lab.completes("c");
-    assert!(!lab.service().mixed);
+    let (mut fixture, rollout) = mid_rollout();
+    fixture.ask(Request::Abort { leave: true });
+    assert_eq!(fixture.outcome(rollout), Some(&Outcome::Aborted));
+    assert!(fixture.service().mixed);
+    fixture.finish_change(2);
+    fixture.deploy("c");
+    assert!(!fixture.service().mixed);
 }
 
 #[test]
 fn rollback_targets_the_previous_release() {
-    let mut lab = Lab::serving(2);
-    assert_refused(&lab.ask(Request::Rollback), "nothing before");
-    lab.completes("b");
-    let Reply::Accepted(rollout) = lab.ask(Request::Rollback) else { panic!("refused") };
-    assert_eq!(lab.rollout(rollout).target, Some(release("a")));
-    lab.stages("a");
-    lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-    lab.finishes();
-    assert_eq!(lab.service().last_completed(), Some(&release("a")));
-    assert!(lab.service().quarantine.is_empty());
+    let mut fixture = Fixture::serving(2);
+    assert_refused(&fixture.ask(Request::Rollback), "nothing before");
+    fixture.deploy("b");
+    let Reply::Accepted(rollout) = fixture.ask(Request::Rollback) else { panic!("refused") };
+    assert_eq!(fixture.rollout(rollout).target, Some(release("a")));
+    fixture.report_staged("a");
+    fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+    fixture.finish_rollout();
+    assert_eq!(fixture.service().last_completed(), Some(&release("a")));
+    assert!(fixture.service().quarantine.is_empty());
 }
 
 #[test]
 fn rollback_reverts_active_and_drops_queued_push() {
-    let (mut lab, rollout) = half_way();
-    let next = lab.pushed("c");
-    let Reply::Accepted(rollback) = lab.ask(Request::Rollback) else { panic!("refused") };
-    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::RollingBack { by: rollback });
-    assert_eq!((lab.outcome(next), lab.service().next), (Some(&Outcome::Aborted), None));
-    assert_eq!(lab.ask(Request::Rollback), Reply::Joined(rollback));
+    let (mut fixture, rollout) = mid_rollout();
+    let next = fixture.push_accepted("c");
+    let Reply::Accepted(rollback) = fixture.ask(Request::Rollback) else { panic!("refused") };
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { by: rollback });
+    assert_eq!((fixture.outcome(next), fixture.service().next), (Some(&Outcome::Aborted), None));
+    assert_eq!(fixture.ask(Request::Rollback), Reply::Joined(rollback));
 }
 
 #[test]
 fn restart_takes_every_host_through_a_change() {
-    let mut lab = Lab::bare(1);
-    assert_refused(&lab.ask(Request::Restart), "not now");
-    let mut lab = Lab::serving(2);
-    let Reply::Accepted(rollout) = lab.ask(Request::Restart) else { panic!("refused") };
-    assert_refused(&lab.ask(Request::Restart), "busy");
-    lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-    assert_eq!((lab.part(rollout, 1), lab.part(rollout, 2)), (PartState::Pending, PartState::Pending));
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.begins(1);
-    lab.fails(1);
-    assert_eq!(lab.outcome(rollout), Some(&Outcome::Failed));
-    assert!(lab.service().quarantine.is_empty(), "it was good before");
-    lab.reverts(1);
+    let mut fixture = Fixture::undeployed(1);
+    assert_refused(&fixture.ask(Request::Restart), "not now");
+    let mut fixture = Fixture::serving(2);
+    let Reply::Accepted(rollout) = fixture.ask(Request::Restart) else { panic!("refused") };
+    assert_refused(&fixture.ask(Request::Restart), "busy");
+    fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+    assert_eq!((fixture.part(rollout, 1), fixture.part(rollout, 2)), (PartState::Pending, PartState::Pending));
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
+    fixture.report_failed(1);
+    assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
+    assert!(fixture.service().quarantine.is_empty(), "it was good before");
+    fixture.report_reverted(1);
 }
 
 #[test]
 fn aborted_restart_does_not_mark_the_fleet_mixed() {
-    let mut lab = Lab::serving(2);
-    let Reply::Accepted(rollout) = lab.ask(Request::Restart) else { panic!("refused") };
-    lab.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-    lab.wave(&[1]);
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    assert_eq!(lab.ask(Request::Abort { leave: true }), Reply::Done);
-    assert_eq!((lab.outcome(rollout), lab.service().mixed), (Some(&Outcome::Aborted), false));
+    let mut fixture = Fixture::serving(2);
+    let Reply::Accepted(rollout) = fixture.ask(Request::Restart) else { panic!("refused") };
+    fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
+    fixture.start_wave(&[1]);
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    assert_eq!(fixture.ask(Request::Abort { leave: true }), Reply::Done);
+    assert_eq!((fixture.outcome(rollout), fixture.service().mixed), (Some(&Outcome::Aborted), false));
 }
 
 #[test]
 fn breaking_a_slot_invalidates_its_fence() {
-    let (mut lab, rollout) = half_way();
-    assert_refused(&lab.ask(Request::BreakSlot { host: h(3) }), "not now");
-    let fence = lab.fence(2);
-    lab.ask(Request::BreakSlot { host: h(2) });
-    assert_refused(&lab.report(2, Report::Changed { fence }), "outdated");
-    assert_eq!(lab.part(rollout, 2), PartState::Pending);
+    let (mut fixture, rollout) = mid_rollout();
+    assert_refused(&fixture.ask(Request::BreakSlot { host: h(3) }), "not now");
+    let fence = fixture.fence(2);
+    fixture.ask(Request::BreakSlot { host: h(2) });
+    assert_refused(&fixture.report(2, Report::Changed { fence }), "outdated");
+    assert_eq!(fixture.part(rollout, 2), PartState::Pending);
 }
 
 #[test]
 fn break_grant_requires_the_current_fence() {
-    let (mut lab, _) = half_way();
-    let fence = lab.fence(2);
+    let (mut fixture, _) = mid_rollout();
+    let fence = fixture.fence(2);
     let break_grant = |lock, fence| Request::BreakGrant { lock, fence };
     let slot = |n| Lock::SlotOf(h(n));
     // Try another host's fence, and one that was never issued.
-    let Reply::Refused(refusal) = lab.ask(break_grant(slot(3), fence)) else { panic!("expected a refusal") };
+    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(3), fence)) else { panic!("expected a refusal") };
     let held =
         format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
     assert_eq!(refusal.to_string(), held);
     // The slot is broken and granted again before the operator confirms.
-    assert_eq!(lab.ask(break_grant(slot(2), fence)), Reply::Done);
-    lab.grant(2).unwrap();
-    let new_fence = lab.fence(2);
+    assert_eq!(fixture.ask(break_grant(slot(2), fence)), Reply::Done);
+    fixture.grant(2).unwrap();
+    let new_fence = fixture.fence(2);
     assert_ne!(new_fence, fence);
-    let Reply::Refused(refusal) = lab.ask(break_grant(slot(2), fence)) else { panic!("expected a refusal") };
+    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(2), fence)) else { panic!("expected a refusal") };
     assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
-    assert_eq!(lab.fence(2), new_fence, "the newer grant must survive");
-    assert_eq!(lab.ask(break_grant(slot(2), new_fence)), Reply::Done);
-    let Reply::Refused(refusal) = lab.ask(break_grant(Lock::Migration, new_fence)) else {
+    assert_eq!(fixture.fence(2), new_fence, "the newer grant must survive");
+    assert_eq!(fixture.ask(break_grant(slot(2), new_fence)), Reply::Done);
+    let Reply::Refused(refusal) = fixture.ask(break_grant(Lock::Migration, new_fence)) else {
         panic!("expected a refusal")
     };
     let unheld = format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
@@ -207,58 +207,58 @@ fn break_grant_requires_the_current_fence() {
 #[test]
 fn exclude_or_drain_drops_a_pending_host() {
     for request in [Request::Exclude { host: h(3) }, Request::Drain { host: h(3) }] {
-        let (mut lab, rollout) = half_way();
-        lab.ask(request.clone());
-        assert_eq!(lab.part(rollout, 3), PartState::Dropped, "{request:?}");
-        lab.changes(2);
-        assert_eq!(lab.step(Step::Complete { rollout }), Ok(()), "{request:?}");
+        let (mut fixture, rollout) = mid_rollout();
+        fixture.ask(request.clone());
+        assert_eq!(fixture.part(rollout, 3), PartState::Dropped, "{request:?}");
+        fixture.finish_change(2);
+        assert_eq!(fixture.step(Step::Complete { rollout }), Ok(()), "{request:?}");
     }
 }
 
 #[test]
 fn exclude_or_drain_drops_an_abandoning_host() {
     for request in [Request::Exclude { host: h(2) }, Request::Drain { host: h(2) }] {
-        let (mut lab, rollout) = half_way();
-        lab.ask(request.clone());
-        let fence = lab.fence(2);
-        lab.moves(2, &[PhaseKind::Aborting]);
-        lab.report(2, Report::Abandoned { fence, reason: "drain".into() });
-        assert_eq!(lab.part(rollout, 2), PartState::Dropped, "{request:?}");
+        let (mut fixture, rollout) = mid_rollout();
+        fixture.ask(request.clone());
+        let fence = fixture.fence(2);
+        fixture.report_phases(2, &[PhaseKind::Aborting]);
+        fixture.report(2, Report::Abandoned { fence, reason: "drain".into() });
+        assert_eq!(fixture.part(rollout, 2), PartState::Dropped, "{request:?}");
     }
 }
 
 #[test]
 fn exclude_revokes_an_unstarted_grant() {
-    let mut lab = Lab::serving(2);
-    lab.staged("b");
-    lab.wave(&[1, 2]);
-    lab.grant(1).unwrap();
-    lab.ask(Request::Exclude { host: h(1) });
-    assert_eq!(lab.here(1).change, None);
-    assert_step_refused(&lab.grant(1), "outdated");
+    let mut fixture = Fixture::serving(2);
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
+    fixture.grant(1).unwrap();
+    fixture.ask(Request::Exclude { host: h(1) });
+    assert_eq!(fixture.host_service(1).change, None);
+    assert_step_refused(&fixture.grant(1), "outdated");
 }
 
 #[test]
 fn reverting_host_gets_another_turn_after_resume() {
-    let mut lab = Lab::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
-    let rollout = lab.staged("b");
-    lab.wave(&[1, 2]);
-    lab.grant(1).unwrap();
-    lab.begins(1);
-    lab.fails(1);
-    lab.ask(Request::ReleaseQuarantine { release: id("b") });
-    lab.ask(Request::Resume);
-    assert_eq!(lab.part(rollout, 1), PartState::Changing);
-    lab.reverts(1);
-    assert_eq!(lab.part(rollout, 1), PartState::Pending);
+    let mut fixture = Fixture::serving_with(2, Policy { on_failure: OnFailure::Pause, ..policy(1) });
+    let rollout = fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
+    fixture.grant(1).unwrap();
+    fixture.begin_change(1);
+    fixture.report_failed(1);
+    fixture.ask(Request::ReleaseQuarantine { release: id("b") });
+    fixture.ask(Request::Resume);
+    assert_eq!(fixture.part(rollout, 1), PartState::Changing);
+    fixture.report_reverted(1);
+    assert_eq!(fixture.part(rollout, 1), PartState::Pending);
 }
 
 #[test]
 fn pause_keeps_maintenance_grants() {
-    let mut lab = Lab::serving_with(3, policy(2));
-    lab.staged("b");
-    lab.ask(Request::Drain { host: h(3) });
-    lab.step(Step::Park { host: h(3) }).unwrap();
-    lab.ask(Request::Pause);
-    assert!(lab.here(3).change.is_some(), "an operator waits for the host");
+    let mut fixture = Fixture::serving_with(3, policy(2));
+    fixture.push_and_stage("b");
+    fixture.ask(Request::Drain { host: h(3) });
+    fixture.step(Step::Park { host: h(3) }).unwrap();
+    fixture.ask(Request::Pause);
+    assert!(fixture.host_service(3).change.is_some(), "an operator waits for the host");
 }

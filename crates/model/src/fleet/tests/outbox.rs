@@ -25,18 +25,18 @@ fn halted(rollout: u64) -> Problem {
     Problem::Hold { name: "halted".into(), rollout: Some(RolloutId(rollout)) }
 }
 
-fn subscribed() -> Lab {
-    let mut lab = Lab::newest(2);
-    assert_eq!(lab.apply(subscribe("a")), Reply::Done);
-    lab
+fn subscribed() -> Fixture {
+    let mut fixture = Fixture::at_newest_level(2);
+    assert_eq!(fixture.apply(subscribe("a")), Reply::Done);
+    fixture
 }
 
-fn pending(lab: &Lab) -> [usize; 2] {
-    ["a", "b"].map(|name| lab.fleet.outbox.pending(name).count())
+fn pending(fixture: &Fixture) -> [usize; 2] {
+    ["a", "b"].map(|name| fixture.fleet.outbox.pending(name).count())
 }
 
 /// Sample outbox commands for the golden files.
-pub(super) fn every_act() -> Vec<Act> {
+pub(super) fn sample_acts() -> Vec<Act> {
     let others = [
         OutboxChange::Ended(message(Some(RolloutId(30)))),
         OutboxChange::Advance("a".into(), Revision(40)),
@@ -48,56 +48,56 @@ pub(super) fn every_act() -> Vec<Act> {
 
 #[test]
 fn changes_need_level_3_and_the_leader() {
-    let mut old = Lab::serving(2);
-    let mut new = Lab::newest(2);
+    let mut old = Fixture::serving(2);
+    let mut new = Fixture::at_newest_level(2);
     let before = new.fleet.clone();
-    for act in every_act() {
+    for act in sample_acts() {
         assert_refused(&old.apply(act.clone()), "not now");
         assert_eq!(new.apply(act.clone()), Reply::Done);
         let forwarded = Command { proposer: "h2/run".into(), sequence: 1, at: WallTime(1), act };
         assert!(new.fleet.check_proposer(&forwarded).is_err());
     }
     assert_eq!((&new.fleet.services, &new.fleet.events), (&before.services, &before.events));
-    new.completes("b");
+    new.deploy("b");
     new.apply(Act::Outbox(OutboxChange::Unsubscribe("a".into())));
     assert!(!serde_json::to_string(&new.fleet).unwrap().contains("outbox"));
 }
 
 #[test]
 fn messages_are_deduplicated_and_not_backfilled() {
-    let mut lab = subscribed();
-    let ended = Act::Outbox(OutboxChange::Ended(message(Some(lab.completes("b")))));
+    let mut fixture = subscribed();
+    let ended = Act::Outbox(OutboxChange::Ended(message(Some(fixture.deploy("b")))));
     for act in [ended, open(Problem::Down), subscribe("b"), subscribe("a"), close()] {
-        lab.apply(act.clone());
-        lab.apply(act);
+        fixture.apply(act.clone());
+        fixture.apply(act);
     }
-    assert_eq!(pending(&lab), [3, 0]);
-    lab.apply(open(Problem::Down));
-    assert_eq!(pending(&lab), [4, 1]);
-    for revision in [lab.fleet.revision, Revision(1)] {
-        lab.apply(Act::Outbox(OutboxChange::Advance("a".into(), revision)));
-        assert_eq!(pending(&lab), [0, 1]);
+    assert_eq!(pending(&fixture), [3, 0]);
+    fixture.apply(open(Problem::Down));
+    assert_eq!(pending(&fixture), [4, 1]);
+    for revision in [fixture.fleet.revision, Revision(1)] {
+        fixture.apply(Act::Outbox(OutboxChange::Advance("a".into(), revision)));
+        assert_eq!(pending(&fixture), [0, 1]);
     }
 }
 
 #[test]
 fn overflow_counts_only_for_the_lagging_target() {
-    let mut lab = subscribed();
-    lab.apply(subscribe("b"));
+    let mut fixture = subscribed();
+    fixture.apply(subscribe("b"));
     for rollout in (0..).take(MESSAGES_KEPT + 3) {
-        lab.apply(open(halted(rollout)));
-        lab.apply(Act::Outbox(OutboxChange::Advance("b".into(), lab.fleet.revision)));
+        fixture.apply(open(halted(rollout)));
+        fixture.apply(Act::Outbox(OutboxChange::Advance("b".into(), fixture.fleet.revision)));
     }
-    assert_eq!(pending(&lab), [MESSAGES_KEPT, 0]);
-    assert_eq!(["a", "b"].map(|name| lab.fleet.outbox.targets[name].dropped), [3, 0]);
+    assert_eq!(pending(&fixture), [MESSAGES_KEPT, 0]);
+    assert_eq!(["a", "b"].map(|name| fixture.fleet.outbox.targets[name].dropped), [3, 0]);
 }
 
 #[test]
 fn endings_outlast_the_history_and_are_bounded() {
-    let mut lab = subscribed();
+    let mut fixture = subscribed();
     for _ in 0..=MESSAGES_KEPT {
-        lab.pushed("b");
-        lab.ask(Request::Abort { leave: false });
+        fixture.push_accepted("b");
+        fixture.ask(Request::Abort { leave: false });
     }
-    assert_eq!((lab.fleet.outbox.endings.len(), lab.fleet.outbox.targets["a"].dropped), (MESSAGES_KEPT, 1));
+    assert_eq!((fixture.fleet.outbox.endings.len(), fixture.fleet.outbox.targets["a"].dropped), (MESSAGES_KEPT, 1));
 }

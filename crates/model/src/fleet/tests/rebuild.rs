@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Rebuilds the cluster from the lab's current state.
-pub(super) fn rebuilt(lab: &mut Lab) {
-    let last = lab.fleet.revision;
+/// Rebuilds the cluster from the fixture's current state.
+pub(super) fn rebuild_cluster(fixture: &mut Fixture) {
+    let last = fixture.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
-    lab.fleet.rebuild(RebuildParams {
+    fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(1),
         drawn: 5,
@@ -18,79 +18,79 @@ pub(super) fn rebuilt(lab: &mut Lab) {
 }
 
 /// Five hosts in a rollout of `b`. `h1` has a grant, and `h2` is draining.
-fn mid_rollout() -> Lab {
-    let mut lab = Lab::serving_with(5, policy(2));
-    lab.staged("b");
-    lab.wave(&[1, 2]);
-    lab.grant(1).unwrap();
-    lab.grant(2).unwrap();
-    lab.begins(2);
-    lab
+fn mid_rollout() -> Fixture {
+    let mut fixture = Fixture::serving_with(5, policy(2));
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2]);
+    fixture.grant(1).unwrap();
+    fixture.grant(2).unwrap();
+    fixture.begin_change(2);
+    fixture
 }
 
 #[test]
 fn revisions_and_fences_exceed_the_lost_clusters() {
-    let mut lab = mid_rollout();
-    let revision = lab.fleet.revision;
-    let old = lab.fence(1);
-    rebuilt(&mut lab);
-    assert!(revision.0 + 100_000 <= lab.fleet.revision.0, "{revision} {}", lab.fleet.revision);
-    assert_eq!(lab.fleet.incarnation, Incarnation(1).next(5));
-    assert_eq!(lab.fence(1), old, "a change that is under way keeps the fence that its host knows");
-    assert_eq!(lab.fleet.predecessors.len(), 1);
+    let mut fixture = mid_rollout();
+    let revision = fixture.fleet.revision;
+    let old = fixture.fence(1);
+    rebuild_cluster(&mut fixture);
+    assert!(revision.0 + 100_000 <= fixture.fleet.revision.0, "{revision} {}", fixture.fleet.revision);
+    assert_eq!(fixture.fleet.incarnation, Incarnation(1).next(5));
+    assert_eq!(fixture.fence(1), old, "a change that is under way keeps the fence that its host knows");
+    assert_eq!(fixture.fleet.predecessors.len(), 1);
 
-    let again = lab.fleet.revision;
-    rebuilt(&mut lab);
-    assert!(again < lab.fleet.revision);
-    assert_eq!(lab.fleet.incarnation.counter(), 3);
-    let clusters: Vec<_> = lab.fleet.predecessors.iter().map(|known| known.last).collect();
+    let again = fixture.fleet.revision;
+    rebuild_cluster(&mut fixture);
+    assert!(again < fixture.fleet.revision);
+    assert_eq!(fixture.fleet.incarnation.counter(), 3);
+    let clusters: Vec<_> = fixture.fleet.predecessors.iter().map(|known| known.last).collect();
     assert_eq!(clusters, [revision, again]);
 
-    lab.ask(Request::Resume);
+    fixture.ask(Request::Resume);
     for host in 1..=5 {
-        lab.availability(host, Availability::In, Cause::Surroundings);
+        fixture.report_availability(host, Availability::In, Cause::Surroundings);
     }
     for host in [1, 2] {
-        lab.changes(host);
+        fixture.finish_change(host);
     }
-    lab.end_wave();
-    lab.wave(&[3]);
-    lab.grant(3).unwrap();
-    assert!(old < lab.fence(3) && lab.fence(3).incarnation.counter() == 3, "{}", lab.fence(3));
+    fixture.end_wave();
+    fixture.start_wave(&[3]);
+    fixture.grant(3).unwrap();
+    assert!(old < fixture.fence(3) && fixture.fence(3).incarnation.counter() == 3, "{}", fixture.fence(3));
 }
 
 #[test]
 fn known_incarnation_is_not_reused() {
-    let mut lab = Lab::serving(3);
+    let mut fixture = Fixture::serving(3);
     let from =
         Predecessor { cluster: "c1-x".parse().unwrap(), last: Revision(9), host: h(1), by: by("again") };
-    lab.fleet.rebuild(RebuildParams {
+    fixture.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(7),
         drawn: 1,
         gone: BTreeSet::new(),
         at: WallTime(2000),
     });
-    assert!(lab.fleet.incarnation > Incarnation(7) && lab.fleet.incarnation.counter() == 8);
+    assert!(fixture.fleet.incarnation > Incarnation(7) && fixture.fleet.incarnation.counter() == 8);
 }
 
 #[test]
 fn rival_rebuilds_issue_distinct_fences()
  {
     let halves = [9, 7].map(|drawn| {
-        let mut lab = Lab::serving(3);
-        let last = lab.fleet.revision;
+        let mut fixture = Fixture::serving(3);
+        let last = fixture.fleet.revision;
         let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(1), by: by("a half") };
         let newest = Incarnation(1);
         let gone = BTreeSet::new();
-        lab.fleet.rebuild(RebuildParams { from, newest, drawn, gone, at: WallTime(2000) });
+        fixture.fleet.rebuild(RebuildParams { from, newest, drawn, gone, at: WallTime(2000) });
         for host in 1..=3 {
-            lab.availability(host, Availability::In, Cause::Surroundings);
+            fixture.report_availability(host, Availability::In, Cause::Surroundings);
         }
-        lab.staged("b");
-        lab.wave(&[1]);
-        lab.grant(1).unwrap();
-        lab
+        fixture.push_and_stage("b");
+        fixture.start_wave(&[1]);
+        fixture.grant(1).unwrap();
+        fixture
     });
     let [theirs, mut ours] = halves;
     let other = theirs.fence(1);
@@ -100,9 +100,9 @@ fn rival_rebuilds_issue_distinct_fences()
 
     // Host 2 was in the other cluster, and rejects fences older than that cluster's incarnation.
     ours.apply(Act::Enrol(Enrolment { obeyed: Some(other.incarnation), ..enrolment(2, "state-2") }));
-    ours.changes(1);
+    ours.finish_change(1);
     ours.end_wave();
-    ours.wave(&[2]);
+    ours.start_wave(&[2]);
     ours.grant(2).unwrap();
     assert!(other < ours.fence(2), "{other} {}", ours.fence(2));
     // A host that has seen no newer incarnation changes nothing.
@@ -119,96 +119,96 @@ fn rival_rebuilds_issue_distinct_fences()
 
 #[test]
 fn availability_resets_and_slots_stay_held() {
-    let mut lab = mid_rollout();
-    rebuilt(&mut lab);
+    let mut fixture = mid_rollout();
+    rebuild_cluster(&mut fixture);
     for host in 1..=5 {
-        assert_eq!(lab.here(host).availability, Availability::Unknown, "h{host}");
+        assert_eq!(fixture.host_service(host).availability, Availability::Unknown, "h{host}");
     }
     // h1 may have started its change before the quorum was lost, so it keeps its slot.
-    assert_eq!(lab.here(1).change.as_ref().unwrap().phase, PhaseKind::Draining);
-    lab.ask(Request::Resume);
+    assert_eq!(fixture.host_service(1).change.as_ref().unwrap().phase, PhaseKind::Draining);
+    fixture.ask(Request::Resume);
     for host in [3, 4] {
-        lab.availability(host, Availability::In, Cause::Surroundings);
+        fixture.report_availability(host, Availability::In, Cause::Surroundings);
     }
-    assert_eq!(lab.here(3).availability, Availability::In);
+    assert_eq!(fixture.host_service(3).availability, Availability::In);
     // h1 and h2 hold both slots, and h5 has not reported, so no other host may leave service.
-    lab.ask(Request::Drain { host: h(3) });
-    assert_step_refused(&lab.step(Step::Park { host: h(3) }), "no free slot");
+    fixture.ask(Request::Drain { host: h(3) });
+    assert_step_refused(&fixture.step(Step::Park { host: h(3) }), "no free slot");
 
     // A host that had started its change continues from its local state.
-    lab.moves(1, &[PhaseKind::Stopping]);
-    lab.changes(1);
-    assert_eq!(lab.here(1).availability, Availability::In);
-    lab.terminate(2);
-    assert_eq!(lab.service().rollouts[&lab.active()].parts[&h(2)].state, PartState::Dropped);
+    fixture.report_phases(1, &[PhaseKind::Stopping]);
+    fixture.finish_change(1);
+    assert_eq!(fixture.host_service(1).availability, Availability::In);
+    fixture.terminate(2);
+    assert_eq!(fixture.service().rollouts[&fixture.active()].parts[&h(2)].state, PartState::Dropped);
 }
 
 #[test]
 fn active_rollout_is_paused() {
-    let mut lab = mid_rollout();
-    let rollout = lab.active();
-    rebuilt(&mut lab);
-    let paused = lab.rollout(rollout).paused.clone().unwrap();
+    let mut fixture = mid_rollout();
+    let rollout = fixture.active();
+    rebuild_cluster(&mut fixture);
+    let paused = fixture.rollout(rollout).paused.clone().unwrap();
     assert!(paused.reason.contains("rebuilt") && paused.reason.contains("a zone burned"), "{paused:?}");
-    lab.ask(Request::Resume);
-    assert_eq!(lab.rollout(rollout).paused, None);
+    fixture.ask(Request::Resume);
+    assert_eq!(fixture.rollout(rollout).paused, None);
 
-    let mut lab = mid_rollout();
-    lab.ask(Request::Pause);
-    rebuilt(&mut lab);
-    let rollout = lab.active();
-    assert_eq!(lab.rollout(rollout).paused, Some(by("because")), "the earlier pause is kept");
+    let mut fixture = mid_rollout();
+    fixture.ask(Request::Pause);
+    rebuild_cluster(&mut fixture);
+    let rollout = fixture.active();
+    assert_eq!(fixture.rollout(rollout).paused, Some(by("because")), "the earlier pause is kept");
 
-    let mut lab = mid_rollout();
-    rebuilt(&mut lab);
-    assert_eq!(lab.ask(Request::Abort { leave: false }), Reply::Done);
+    let mut fixture = mid_rollout();
+    rebuild_cluster(&mut fixture);
+    assert_eq!(fixture.ask(Request::Abort { leave: false }), Reply::Done);
 }
 
 #[test]
 fn possibly_started_migration_needs_a_verdict() {
-    let mut lab = Lab::serving(3);
-    let rollout = lab.staged("m2");
-    assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Migrating);
-    rebuilt(&mut lab);
-    let state = lab.service().migration(&release("m2"), &h(1));
+    let mut fixture = Fixture::serving(3);
+    let rollout = fixture.push_and_stage("m2");
+    assert_eq!(fixture.rollout(rollout).phase, RolloutPhase::Migrating);
+    rebuild_cluster(&mut fixture);
+    let state = fixture.service().migration(&release("m2"), &h(1));
     assert!(
         matches!(&state, MigrationState::Unknown { reason, .. } if reason.contains("rebuilt")),
         "{state:?}"
     );
-    assert!(matches!(lab.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
-    assert!(lab.grant_migration(1, "m2").is_err(), "it is not started again by itself");
-    lab.ask(Request::ResolveMigration { release: id("m2"), verdict: Verdict::Retry });
-    lab.ask(Request::Resume);
-    assert_eq!(lab.grant_migration(1, "m2"), Ok(()));
+    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
+    assert!(fixture.grant_migration(1, "m2").is_err(), "it is not started again by itself");
+    fixture.ask(Request::ResolveMigration { release: id("m2"), verdict: Verdict::Retry });
+    fixture.ask(Request::Resume);
+    assert_eq!(fixture.grant_migration(1, "m2"), Ok(()));
 }
 
 #[test]
 fn finished_and_running_migrations_keep_their_state() {
-    let mut lab = Lab::serving(3);
-    lab.completes("m1");
-    lab.staged("m2");
-    lab.grant_migration(2, "m2").unwrap();
-    rebuilt(&mut lab);
-    assert_eq!(lab.service().migration(&release("m1"), &h(1)), MigrationState::Succeeded);
-    assert!(matches!(lab.service().migration(&release("m2"), &h(1)), MigrationState::Running { .. }));
-    assert_eq!(lab.migration_ended(2, MigrationEnd::Succeeded), Reply::Done);
-    assert_eq!(lab.service().migration(&release("m2"), &h(1)), MigrationState::Succeeded);
+    let mut fixture = Fixture::serving(3);
+    fixture.deploy("m1");
+    fixture.push_and_stage("m2");
+    fixture.grant_migration(2, "m2").unwrap();
+    rebuild_cluster(&mut fixture);
+    assert_eq!(fixture.service().migration(&release("m1"), &h(1)), MigrationState::Succeeded);
+    assert!(matches!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Running { .. }));
+    assert_eq!(fixture.end_migration(2, MigrationEnd::Succeeded), Reply::Done);
+    assert_eq!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Succeeded);
 }
 
 #[test]
 fn staging_push_halts_at_its_migration() {
-    let mut lab = Lab::serving(3);
-    let rollout = lab.pushed("m2");
-    rebuilt(&mut lab);
-    lab.ask(Request::Resume);
-    lab.stages("m2");
-    assert_eq!(lab.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
-    assert!(matches!(lab.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
+    let mut fixture = Fixture::serving(3);
+    let rollout = fixture.push_accepted("m2");
+    rebuild_cluster(&mut fixture);
+    fixture.ask(Request::Resume);
+    fixture.report_staged("m2");
+    assert_eq!(fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
+    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
 }
 
 #[test]
 fn cached_replies_survive_a_rebuild() {
-    let mut lab = Lab::serving(3);
+    let mut fixture = Fixture::serving(3);
     let push = Command {
         proposer: "ci".into(),
         sequence: 1,
@@ -224,35 +224,35 @@ fn cached_replies_survive_a_rebuild() {
             },
         },
     };
-    let first = lab.send(&push);
-    rebuilt(&mut lab);
-    assert_eq!(lab.send(&push), first);
+    let first = fixture.send(&push);
+    rebuild_cluster(&mut fixture);
+    assert_eq!(fixture.send(&push), first);
 }
 
 #[test]
 fn predecessors_are_serialized_only_after_a_rebuild() {
-    let mut lab = Lab::serving(1);
-    assert!(!serde_json::to_string(&lab.fleet).unwrap().contains("predecessors"));
-    rebuilt(&mut lab);
-    let text = serde_json::to_string(&lab.fleet).unwrap();
-    assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), lab.fleet);
-    let reported: Vec<_> = lab.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
+    let mut fixture = Fixture::serving(1);
+    assert!(!serde_json::to_string(&fixture.fleet).unwrap().contains("predecessors"));
+    rebuild_cluster(&mut fixture);
+    let text = serde_json::to_string(&fixture.fleet).unwrap();
+    assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), fixture.fleet);
+    let reported: Vec<_> = fixture.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
     assert_eq!(reported.len(), 1);
     assert!(reported[0].kind.to_string().contains("c1-x"), "{}", reported[0].kind);
 }
 
 #[test]
 fn host_with_a_lost_disk_departs() {
-    let mut lab = mid_rollout();
-    let last = lab.fleet.revision;
+    let mut fixture = mid_rollout();
+    let last = fixture.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("all disks burned") };
     let gone = BTreeSet::from([h(1), h(9)]);
-    lab.fleet.rebuild(RebuildParams { from, newest: Incarnation(1), drawn: 5, gone, at: WallTime(2000) });
-    assert!(lab.fleet.hosts[&h(1)].departed.is_some());
-    let holders: Vec<_> = lab.fleet.present().map(|(host, _)| host.clone()).collect();
+    fixture.fleet.rebuild(RebuildParams { from, newest: Incarnation(1), drawn: 5, gone, at: WallTime(2000) });
+    assert!(fixture.fleet.hosts[&h(1)].departed.is_some());
+    let holders: Vec<_> = fixture.fleet.present().map(|(host, _)| host.clone()).collect();
     assert_eq!(holders, [h(2), h(3), h(4), h(5)]);
     assert!(
-        lab.fleet.hosts[&h(2)].services.values().all(|here| here.change.is_some()),
+        fixture.fleet.hosts[&h(2)].services.values().all(|host_service| host_service.change.is_some()),
         "its slot stays held"
     );
 }
@@ -260,43 +260,43 @@ fn host_with_a_lost_disk_departs() {
 #[test]
 fn only_an_unused_cluster_gives_way() {
     let give_way = |why: &str| Act::GiveWay { to: "c1-x".parse().unwrap(), by: by(why) };
-    let push = |lab: &mut Lab| {
-        lab.ask(Request::Push {
+    let push = |fixture: &mut Fixture| {
+        fixture.ask(Request::Push {
             release: release("b"),
             policy: None,
             provenance: Default::default(),
             options: Default::default(),
         })
     };
-    let mut first = Lab::bare(3);
+    let mut first = Fixture::undeployed(3);
     assert_refused(&first.apply(give_way(" ")), "reason missing");
     // Log order decides: the push is either kept or never accepted.
     assert!(matches!(push(&mut first), Reply::Accepted(_)));
     assert_refused(&first.apply(give_way("all disks burned")), "not now");
 
-    let mut lab = Lab::bare(3);
-    assert_eq!(lab.apply(give_way("all disks burned")), Reply::Done);
+    let mut fixture = Fixture::undeployed(3);
+    assert_eq!(fixture.apply(give_way("all disks burned")), Reply::Done);
     assert_eq!(
-        lab.apply(give_way("the same again")),
+        fixture.apply(give_way("the same again")),
         Reply::Done,
         "an interrupted recovery can be repeated"
     );
-    assert_refused(&push(&mut lab), "gives way");
-    assert_refused(&lab.ask(Request::SetPolicy { policy: policy(2) }), "gives way");
-    let text = serde_json::to_string(&lab.fleet).unwrap();
-    assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), lab.fleet);
+    assert_refused(&push(&mut fixture), "gives way");
+    assert_refused(&fixture.ask(Request::SetPolicy { policy: policy(2) }), "gives way");
+    let text = serde_json::to_string(&fixture.fleet).unwrap();
+    assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), fixture.fleet);
     assert!(!serde_json::to_string(&first.fleet).unwrap().contains("gives_way"));
 }
 
 #[test]
 fn rebuild_cancels_giving_way() {
-    let mut lab = Lab::bare(3);
+    let mut fixture = Fixture::undeployed(3);
     assert_eq!(
-        lab.apply(Act::GiveWay { to: "c1-x".parse().unwrap(), by: by("all disks burned") }),
+        fixture.apply(Act::GiveWay { to: "c1-x".parse().unwrap(), by: by("all disks burned") }),
         Reply::Done
     );
-    rebuilt(&mut lab);
-    let push = lab.ask(Request::Push {
+    rebuild_cluster(&mut fixture);
+    let push = fixture.ask(Request::Push {
         release: release("b"),
         policy: None,
         provenance: Default::default(),
@@ -307,72 +307,72 @@ fn rebuild_cancels_giving_way() {
 
 #[test]
 fn migration_of_an_aborted_push_becomes_unknown() {
-    let mut lab = Lab::serving(3);
-    lab.pushed("m2");
-    lab.ask(Request::Abort { leave: false });
-    assert_eq!(lab.service().migration(&release("m2"), &h(1)), MigrationState::Never);
-    rebuilt(&mut lab);
-    assert!(matches!(lab.service().migration(&release("m2"), &h(1)), MigrationState::Unknown { .. }));
+    let mut fixture = Fixture::serving(3);
+    fixture.push_accepted("m2");
+    fixture.ask(Request::Abort { leave: false });
+    assert_eq!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Never);
+    rebuild_cluster(&mut fixture);
+    assert!(matches!(fixture.service().migration(&release("m2"), &h(1)), MigrationState::Unknown { .. }));
 }
 
 #[test]
 fn granted_migration_counts_as_started() {
-    let mut lab = Lab::serving(3);
-    lab.staged("m2");
-    lab.grant_migration(2, "m2").unwrap();
-    assert!(!lab.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
+    let mut fixture = Fixture::serving(3);
+    fixture.push_and_stage("m2");
+    fixture.grant_migration(2, "m2").unwrap();
+    assert!(!fixture.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
     // The lost majority may have broken the lock and run the migration on another host.
-    rebuilt(&mut lab);
-    assert!(lab.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
+    rebuild_cluster(&mut fixture);
+    assert!(fixture.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
 }
 
 #[test]
 fn migration_reported_at_enrolment_needs_a_verdict() {
-    let mut lab = Lab::serving(3);
-    let old = Fence { incarnation: lab.fleet.incarnation, revision: Revision(900) };
+    let mut fixture = Fixture::serving(3);
+    let old = Fence { incarnation: fixture.fleet.incarnation, revision: Revision(900) };
     let noted = |fence| Enrolment {
         migrated: BTreeMap::from([(web(), (fence, release("m7")))]),
         ..enrolment(2, "state-2")
     };
-    let state = |lab: &Lab| lab.service().migration(&release("m7"), &h(1));
+    let state = |fixture: &Fixture| fixture.service().migration(&release("m7"), &h(1));
     // Within one incarnation, the cluster has a record of every grant.
-    lab.apply(Act::Enrol(noted(old)));
-    assert_eq!(state(&lab), MigrationState::Never);
-    rebuilt(&mut lab);
-    assert_eq!(lab.apply(Act::Enrol(noted(old))), Reply::Done);
-    assert!(matches!(state(&lab), MigrationState::Unknown { host, .. } if host == h(2)));
-    lab.ask(Request::ResolveMigration { release: id("m7"), verdict: Verdict::Retry });
-    lab.apply(Act::Enrol(noted(old)));
-    assert_eq!(state(&lab), MigrationState::Never, "the operator's verdict stands");
+    fixture.apply(Act::Enrol(noted(old)));
+    assert_eq!(state(&fixture), MigrationState::Never);
+    rebuild_cluster(&mut fixture);
+    assert_eq!(fixture.apply(Act::Enrol(noted(old))), Reply::Done);
+    assert!(matches!(state(&fixture), MigrationState::Unknown { host, .. } if host == h(2)));
+    fixture.ask(Request::ResolveMigration { release: id("m7"), verdict: Verdict::Retry });
+    fixture.apply(Act::Enrol(noted(old)));
+    assert_eq!(state(&fixture), MigrationState::Never, "the operator's verdict stands");
 }
 
 #[test]
 fn all_migrations_reported_at_enrolment_are_unknown() {
-    let mut lab = Lab::serving(3);
+    let mut fixture = Fixture::serving(3);
     let granted = |revision| Fence { incarnation: Incarnation(1), revision: Revision(revision) };
-    rebuilt(&mut lab);
+    rebuild_cluster(&mut fixture);
     let reported = Enrolment {
         migrated: BTreeMap::from([(web(), (granted(901), release("m8")))]),
         migrated_before: BTreeMap::from([(web(), vec![(granted(900), release("m7"))])]),
         ..enrolment(2, "state-2")
     };
     let text = serde_json::to_string(&Act::Enrol(reported)).unwrap();
-    assert_eq!(lab.apply(serde_json::from_str(&text).unwrap()), Reply::Done);
+    assert_eq!(fixture.apply(serde_json::from_str(&text).unwrap()), Reply::Done);
     for id in ["m7", "m8"] {
-        let state = lab.service().migration(&release(id), &h(1));
+        let state = fixture.service().migration(&release(id), &h(1));
         assert!(matches!(state, MigrationState::Unknown { .. }), "{id}: {state:?}");
     }
 }
 
 #[test]
 fn late_abandon_leaves_availability_unknown() {
-    let mut lab = mid_rollout();
-    let fence = lab.fence(1);
-    rebuilt(&mut lab);
+    let mut fixture = mid_rollout();
+    let fence = fixture.fence(1);
+    rebuild_cluster(&mut fixture);
     let gave_up = Report::Abandoned { fence, reason: "it ended before".into() };
-    assert_eq!(lab.report(1, gave_up), Reply::Done);
-    assert!(lab.here(1).change.is_none());
-    assert_eq!(lab.here(1).availability, Availability::Unknown);
-    lab.availability(1, Availability::In, Cause::Surroundings);
-    assert_eq!(lab.here(1).availability, Availability::In);
+    assert_eq!(fixture.report(1, gave_up), Reply::Done);
+    assert!(fixture.host_service(1).change.is_none());
+    assert_eq!(fixture.host_service(1).availability, Availability::Unknown);
+    fixture.report_availability(1, Availability::In, Cause::Surroundings);
+    assert_eq!(fixture.host_service(1).availability, Availability::In);
 }

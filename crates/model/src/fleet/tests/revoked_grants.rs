@@ -1,83 +1,83 @@
-//! P1 holds when a change starts: unstarted grants are revoked if capacity drops.
+//! Promise P1 (capacity) holds when a change starts: unstarted grants are revoked if capacity drops.
 
 use super::*;
 
-fn granted() -> Lab {
-    let mut lab = Lab::serving_with(4, policy(2));
-    lab.staged("b");
-    lab.wave(&[1, 2, 3, 4]);
-    lab.grant(1).unwrap();
-    lab.grant(2).unwrap();
-    lab
+fn granted() -> Fixture {
+    let mut fixture = Fixture::serving_with(4, policy(2));
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3, 4]);
+    fixture.grant(1).unwrap();
+    fixture.grant(2).unwrap();
+    fixture
 }
 
 #[test]
 fn grant_is_revoked_when_capacity_drops() {
-    type Falls = fn(&mut Lab);
-    let table: &[(&str, Falls)] = &[
-        ("out", |lab| drop(lab.report_out(4, Cause::Surroundings))),
-        ("silent", |lab| drop(lab.silent(4))),
-        ("less may be out", |lab| drop(lab.ask(Request::SetPolicy { policy: policy(1) }))),
+    type ReduceCapacity = fn(&mut Fixture);
+    let table: &[(&str, ReduceCapacity)] = &[
+        ("out", |fixture| drop(fixture.report_out(4, Cause::Surroundings))),
+        ("silent", |fixture| drop(fixture.mark_silent(4))),
+        ("lower max_unavailable", |fixture| drop(fixture.ask(Request::SetPolicy { policy: policy(1) }))),
     ];
-    for (what, falls) in table {
-        let mut lab = granted();
-        let rollout = lab.active();
-        let fence = lab.fence(2);
-        falls(&mut lab);
-        assert!(lab.here(1).change.is_some(), "{what}: the older grant stays");
-        assert_eq!(lab.here(2).change, None, "{what}");
-        assert_eq!(lab.part(rollout, 2), PartState::Pending, "{what}");
+    for (case, reduce_capacity) in table {
+        let mut fixture = granted();
+        let rollout = fixture.active();
+        let fence = fixture.fence(2);
+        reduce_capacity(&mut fixture);
+        assert!(fixture.host_service(1).change.is_some(), "{case}: the older grant stays");
+        assert_eq!(fixture.host_service(2).change, None, "{case}");
+        assert_eq!(fixture.part(rollout, 2), PartState::Pending, "{case}");
         let from = PhaseKind::Granted;
         let to = PhaseKind::Draining;
-        assert_refused(&lab.report(2, Report::Moved { fence, from, to, reason: None }), "outdated");
+        assert_refused(&fixture.report(2, Report::Moved { fence, from, to, reason: None }), "outdated");
     }
 }
 
 #[test]
 fn started_change_is_not_revoked() {
-    let mut lab = granted();
-    lab.begins(1);
-    lab.begins(2);
-    lab.report_out(4, Cause::Surroundings);
-    lab.silent(3);
-    lab.changes(1);
-    lab.changes(2);
+    let mut fixture = granted();
+    fixture.begin_change(1);
+    fixture.begin_change(2);
+    fixture.report_out(4, Cause::Surroundings);
+    fixture.mark_silent(3);
+    fixture.finish_change(1);
+    fixture.finish_change(2);
 }
 
 #[test]
 fn including_an_unavailable_host_revokes_a_grant() {
-    let mut lab = Lab::serving_with(4, policy(2));
-    lab.report_out(4, Cause::Surroundings);
-    lab.ask(Request::Exclude { host: h(4) });
-    lab.staged("b");
-    lab.wave(&[1, 2, 3]);
-    lab.grant(1).unwrap();
-    lab.grant(2).unwrap();
-    lab.ask(Request::Include { host: h(4) });
-    assert_eq!(lab.here(2).change, None);
+    let mut fixture = Fixture::serving_with(4, policy(2));
+    fixture.report_out(4, Cause::Surroundings);
+    fixture.ask(Request::Exclude { host: h(4) });
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3]);
+    fixture.grant(1).unwrap();
+    fixture.grant(2).unwrap();
+    fixture.ask(Request::Include { host: h(4) });
+    assert_eq!(fixture.host_service(2).change, None);
 }
 
 #[test]
 fn recovered_host_needs_budget_for_its_grant() {
-    let mut lab = Lab::serving(3);
-    lab.staged("b");
-    lab.wave(&[1, 2, 3]);
-    lab.report_out(1, Cause::Surroundings);
-    lab.report_out(2, Cause::Surroundings);
-    lab.grant(1).unwrap();
-    lab.availability(1, Availability::In, Cause::Surroundings);
-    assert_eq!(lab.here(1).change, None, "h2 uses the whole budget");
-    assert_eq!(lab.grant(2), Ok(()));
+    let mut fixture = Fixture::serving(3);
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3]);
+    fixture.report_out(1, Cause::Surroundings);
+    fixture.report_out(2, Cause::Surroundings);
+    fixture.grant(1).unwrap();
+    fixture.report_availability(1, Availability::In, Cause::Surroundings);
+    assert_eq!(fixture.host_service(1).change, None, "h2 uses the whole budget");
+    assert_eq!(fixture.grant(2), Ok(()));
 }
 
 #[test]
 fn host_that_stays_out_keeps_its_grant() {
-    let mut lab = Lab::serving(3);
-    lab.staged("b");
-    lab.wave(&[1, 2, 3]);
-    lab.report_out(1, Cause::Surroundings);
-    lab.grant(1).unwrap();
-    lab.report_out(2, Cause::Surroundings);
-    assert!(lab.here(1).change.is_some());
-    lab.changes(1);
+    let mut fixture = Fixture::serving(3);
+    fixture.push_and_stage("b");
+    fixture.start_wave(&[1, 2, 3]);
+    fixture.report_out(1, Cause::Surroundings);
+    fixture.grant(1).unwrap();
+    fixture.report_out(2, Cause::Surroundings);
+    assert!(fixture.host_service(1).change.is_some());
+    fixture.finish_change(1);
 }

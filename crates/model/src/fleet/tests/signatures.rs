@@ -15,11 +15,11 @@ pub(super) fn sign(release: &str, text: &str) -> Request {
     Request::Sign { release: id(release), signature: Signature { content: release.into(), armored } }
 }
 
-fn pushed() -> Lab {
-    let mut lab = Lab::serving(1);
-    lab.apply(Act::RaiseLevel { level: 2 });
-    lab.pushed("b");
-    lab
+fn pushed() -> Fixture {
+    let mut fixture = Fixture::serving(1);
+    fixture.apply(Act::RaiseLevel { level: 2 });
+    fixture.push_accepted("b");
+    fixture
 }
 
 fn sign_via(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
@@ -30,43 +30,43 @@ fn sign_via(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
 
 #[test]
 fn signatures_need_level_2() {
-    let mut lab = Lab::serving(1);
-    lab.pushed("b");
+    let mut fixture = Fixture::serving(1);
+    fixture.push_accepted("b");
     for level in [1, 2] {
-        lab.apply(Act::RaiseLevel { level });
+        fixture.apply(Act::RaiseLevel { level });
         let command = sign_via(1, 1, "x", level.into());
-        assert_eq!(lab.fleet.check_proposer(&command).is_ok(), level == 2);
-        assert_eq!(lab.send(&command) == Reply::Done, level == 2);
+        assert_eq!(fixture.fleet.check_proposer(&command).is_ok(), level == 2);
+        assert_eq!(fixture.send(&command) == Reply::Done, level == 2);
     }
 }
 
 #[test]
 fn signatures_are_kept_once_and_only_for_releases_in_use() {
-    let mut lab = pushed();
+    let mut fixture = pushed();
     for refused in [sign("c", "x"), sign("b", &"x".repeat(4096))] {
-        assert!(matches!(lab.ask(refused), Reply::Refused(_)));
+        assert!(matches!(fixture.ask(refused), Reply::Refused(_)));
     }
-    lab.ask(sign("b", "x"));
-    lab.ask(sign("b", "x"));
-    assert_eq!(lab.service().signatures[&id("b")].len(), 1);
-    lab.ask(Request::Abort { leave: false });
-    lab.ask(sign("a", "x"));
-    assert_eq!(lab.service().signatures.keys().collect::<Vec<_>>(), [&id("a")]);
+    fixture.ask(sign("b", "x"));
+    fixture.ask(sign("b", "x"));
+    assert_eq!(fixture.service().signatures[&id("b")].len(), 1);
+    fixture.ask(Request::Abort { leave: false });
+    fixture.ask(sign("a", "x"));
+    assert_eq!(fixture.service().signatures.keys().collect::<Vec<_>>(), [&id("a")]);
 }
 
 #[test]
 fn signature_flood_evicts_only_its_sender() {
     let floods: [fn(u32) -> (u32, u32); 3] = [|_| (1, 9), |n| (n, 9), |n| (9, n)];
     for from in floods {
-        let mut lab = pushed();
+        let mut fixture = pushed();
         for n in 1..100 {
             let ((agent, caller), text) = match n {
                 1 | 50 => ((1, n), format!("good {n}")),
                 _ => (from(n), n.to_string()),
             };
-            assert_eq!(lab.send(&sign_via(agent, caller, &text, n.into())), Reply::Done);
+            assert_eq!(fixture.send(&sign_via(agent, caller, &text, n.into())), Reply::Done);
         }
-        let kept = &lab.fleet.assignment(&h(1)).services[&web()].signatures[&id("b")];
+        let kept = &fixture.fleet.assignment(&h(1)).services[&web()].signatures[&id("b")];
         assert_eq!(kept.len(), SIGNATURES_KEPT);
         assert_eq!(kept.iter().filter(|one| one.armored.contains("good")).count(), 2);
     }
@@ -76,16 +76,16 @@ fn signature_flood_evicts_only_its_sender() {
 fn signature_wait_has_no_staging_deadline() {
     let unsigned = "too few signatures: 1 of 2 people signed (ann)";
     for (reason, name, halts) in [(unsigned, "unsigned", false), ("no space", "staging", true)] {
-        let mut lab = pushed();
+        let mut fixture = pushed();
         for n in 0..20 {
-            lab.report(1, Report::NotStaged { release: id(&format!("z{n}")), reason: unsigned.into() });
+            fixture.report(1, Report::NotStaged { release: id(&format!("z{n}")), reason: unsigned.into() });
         }
-        lab.report(1, Report::NotStaged { release: id("b"), reason: reason.into() });
+        fixture.report(1, Report::NotStaged { release: id("b"), reason: reason.into() });
         let mut sightings = Sightings::new(Duration::from_secs(5), Timestamp(0));
-        sightings.observe(&lab.fleet, Timestamp(0));
+        sightings.observe(&fixture.fleet, Timestamp(0));
         let now = Timestamp(0) + Duration::from_secs(86_400);
         sightings.hear(&h(1), now);
-        let plan = plan(&lab.fleet, &sightings, now);
+        let plan = plan(&fixture.fleet, &sightings, now);
         assert_eq!(plan.holds[0].0.why.name(), name);
         assert_eq!(
             plan.acts.iter().any(|act| matches!(act, Act::Plan { .. })),

@@ -32,7 +32,7 @@ fn enrol(host: u32, level: u32) -> Act {
     Act::Enrol(Enrolment { level, system: Some(declaration()), ..enrolment(host, &format!("state-{host}")) })
 }
 
-pub(super) fn every_act(fence: Fence) -> Vec<Act> {
+pub(super) fn sample_acts(fence: Fence) -> Vec<Act> {
     let verdicts = [
         (id("s"), Verdict::Ready { system: "new".into() }),
         (id("t"), Verdict::Unnamed),
@@ -66,124 +66,124 @@ pub(super) fn every_act(fence: Fence) -> Vec<Act> {
 }
 
 /// Hosts that serve `web`, and have staged the release `s` with these systems. Their agents support the next level.
-fn staged(systems: &[&str]) -> Lab {
-    let mut lab = Lab::newest(systems.len().try_into().unwrap());
+fn staged(systems: &[&str]) -> Fixture {
+    let mut fixture = Fixture::at_newest_level(systems.len().try_into().unwrap());
     for (host, _) in (1..).zip(systems) {
-        lab.apply(enrol(host, SUPPORTED_LEVEL + 1));
+        fixture.apply(enrol(host, SUPPORTED_LEVEL + 1));
     }
-    lab.apply(ask(push("s")));
+    fixture.apply(ask(push("s")));
     for (host, system) in (1..).zip(systems) {
         let verdicts = [(id("s"), Verdict::Ready { system: (*system).into() })].into();
         let state = SystemState { installed: Some("old".into()), verdicts, ..SystemState::default() };
-        lab.apply(report(host, SystemReport::State(state)));
+        fixture.apply(report(host, SystemReport::State(state)));
     }
-    lab
+    fixture
 }
 
-fn sightings(lab: &Lab) -> Sightings {
+fn sightings(fixture: &Fixture) -> Sightings {
     let mut sightings = Sightings::new(Duration::from_secs(10), NOW);
-    lab.fleet.present().for_each(|(host, _)| sightings.hear(host, NOW));
-    sightings.observe(&lab.fleet, NOW);
+    fixture.fleet.present().for_each(|(host, _)| sightings.hear(host, NOW));
+    sightings.observe(&fixture.fleet, NOW);
     sightings
 }
 
 /// Applies the planner's choices, and returns the hosts that have a slot of `@system`.
-fn granted(lab: &mut Lab) -> Vec<u32> {
+fn plan_grants(fixture: &mut Fixture) -> Vec<u32> {
     for _ in 0..10 {
-        for act in planner::plan(&lab.fleet, &sightings(lab), NOW).acts {
-            lab.apply(act);
+        for act in planner::plan(&fixture.fleet, &sightings(fixture), NOW).acts {
+            fixture.apply(act);
         }
     }
-    let hosts = (1..).zip(lab.fleet.hosts.values());
+    let hosts = (1..).zip(fixture.fleet.hosts.values());
     hosts.filter(|(_, it)| it.system().unwrap().change.is_some()).map(|(host, _)| host).collect()
 }
 
-fn keep(lab: &mut Lab, host: u32) {
-    let here = lab.fleet.hosts[&h(host)].system().unwrap();
-    let fence = here.change.as_ref().unwrap().fence;
-    let before = here.system_state().unwrap().clone();
+fn finish_trial(fixture: &mut Fixture, host: u32) {
+    let host_service = fixture.fleet.hosts[&h(host)].system().unwrap();
+    let fence = host_service.change.as_ref().unwrap().fence;
+    let before = host_service.system_state().unwrap().clone();
     let state = SystemState {
-        current: here.change.as_ref().unwrap().to.clone(),
+        current: host_service.change.as_ref().unwrap().to.clone(),
         fallback_level: Some(SUPPORTED_LEVEL),
         last_grant: Some(fence),
         ..before
     };
     let ended = SystemReport::Ended { fence, end: End::Changed, state, serving: [web()].into() };
-    assert_eq!(lab.apply(report(host, ended)), Reply::Done);
+    assert_eq!(fixture.apply(report(host, ended)), Reply::Done);
 }
 
 #[test]
 fn service_and_system_requests_are_not_interchangeable() {
-    let mut lab = staged(&["x"]);
+    let mut fixture = staged(&["x"]);
     let downtime = Request::SetPolicy { policy: Policy { downtime: true, ..policy(1) } };
     for request in [Request::Restart, Request::Stop, Request::Drain { host: h(1) }, push("m1"), downtime] {
-        assert_refused(&lab.apply(ask(request)), "not now");
+        assert_refused(&fixture.apply(ask(request)), "not now");
     }
-    assert_eq!(granted(&mut lab), [1]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
     for request in [Request::Reboot(Reboot::Always), Request::AllowLevel, Request::BreakSlot { host: h(1) }] {
-        assert_refused(&lab.ask(request), "not now");
+        assert_refused(&fixture.ask(request), "not now");
     }
-    assert_eq!(lab.apply(ask(Request::BreakSlot { host: h(1) })), Reply::Done);
-    assert_eq!(lab.here(1).change, None);
+    assert_eq!(fixture.apply(ask(Request::BreakSlot { host: h(1) })), Reply::Done);
+    assert_eq!(fixture.host_service(1).change, None);
 }
 
 #[test]
 fn fleet_below_level_3_records_nothing_of_systems() {
-    let mut lab = Lab::serving(1);
-    lab.apply(Act::RaiseLevel { level: 2 });
-    for act in every_act(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
-        assert_eq!(matches!(act, Act::Enrol(_)), !matches!(lab.apply(act), Reply::Refused(_)));
+    let mut fixture = Fixture::serving(1);
+    fixture.apply(Act::RaiseLevel { level: 2 });
+    for act in sample_acts(Fence { incarnation: Incarnation(1), revision: Revision(1) }) {
+        assert_eq!(matches!(act, Act::Enrol(_)), !matches!(fixture.apply(act), Reply::Refused(_)));
     }
-    assert_eq!(lab.fleet.services.len(), 1);
-    assert_eq!(lab.fleet.hosts[&h(1)].system(), None);
+    assert_eq!(fixture.fleet.services.len(), 1);
+    assert_eq!(fixture.fleet.hosts[&h(1)].system(), None);
 }
 
 #[test]
 fn level_waits_for_the_previous_system_or_an_operator() {
-    let mut lab = staged(&["x"]);
+    let mut fixture = staged(&["x"]);
     let raise = || Act::RaiseLevel { level: SUPPORTED_LEVEL + 1 };
-    assert_eq!(granted(&mut lab), [1]);
-    assert_refused(&lab.apply(raise()), "not now");
-    assert_refused(&lab.apply(ask(Request::AllowLevel)), "busy");
-    keep(&mut lab, 1);
-    assert!(granted(&mut lab).is_empty());
-    assert_refused(&lab.apply(raise()), "not now");
-    assert_eq!(lab.apply(ask(Request::AllowLevel)), Reply::Done);
-    assert_eq!(lab.apply(raise()), Reply::Done);
+    assert_eq!(plan_grants(&mut fixture), [1]);
+    assert_refused(&fixture.apply(raise()), "not now");
+    assert_refused(&fixture.apply(ask(Request::AllowLevel)), "busy");
+    finish_trial(&mut fixture, 1);
+    assert!(plan_grants(&mut fixture).is_empty());
+    assert_refused(&fixture.apply(raise()), "not now");
+    assert_eq!(fixture.apply(ask(Request::AllowLevel)), Reply::Done);
+    assert_eq!(fixture.apply(raise()), Reply::Done);
 }
 
 #[test]
 fn each_system_of_an_index_has_its_own_canary() {
-    let mut lab = staged(&["x", "x", "y", "y"]);
-    lab.ask(Request::SetPolicy { policy: policy(4) });
-    lab.apply(ask(Request::SetPolicy { policy: policy(4) }));
+    let mut fixture = staged(&["x", "x", "y", "y"]);
+    fixture.ask(Request::SetPolicy { policy: policy(4) });
+    fixture.apply(ask(Request::SetPolicy { policy: policy(4) }));
     for canary in [1, 3] {
-        assert_eq!(granted(&mut lab), [canary]);
-        keep(&mut lab, canary);
+        assert_eq!(plan_grants(&mut fixture), [canary]);
+        finish_trial(&mut fixture, canary);
     }
-    assert_eq!(granted(&mut lab), [2, 4]);
+    assert_eq!(plan_grants(&mut fixture), [2, 4]);
 }
 
 #[test]
 fn unchanged_system_takes_no_service_slot() {
-    let mut lab = staged(&["old"]);
-    assert_eq!(granted(&mut lab), [1]);
-    assert_eq!(lab.here(1).change, None);
+    let mut fixture = staged(&["old"]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
+    assert_eq!(fixture.host_service(1).change, None);
 }
 
 #[test]
 fn host_with_an_unhealthy_service_goes_first() {
-    let mut lab = staged(&["x", "x"]);
-    lab.report_out(2, Cause::Surroundings);
-    assert_eq!(granted(&mut lab), [2]);
+    let mut fixture = staged(&["x", "x"]);
+    fixture.report_out(2, Cause::Surroundings);
+    assert_eq!(plan_grants(&mut fixture), [2]);
 }
 
 #[test]
 fn preview_simulates_a_system_change() {
-    let mut lab = staged(&["x", "x", "x"]);
-    assert_eq!(granted(&mut lab), [1]);
+    let mut fixture = staged(&["x", "x", "x"]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
     for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
-        let preview = planner::preview(&lab.fleet, &sightings(&lab), NOW, &service, &release(name), None);
+        let preview = planner::preview(&fixture.fleet, &sightings(&fixture), NOW, &service, &release(name), None);
         let ahead = preview.unwrap().ahead;
         assert_eq!(ahead.end, planner::preview::End::Over(Outcome::Completed), "{name}");
         assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");
@@ -192,111 +192,111 @@ fn preview_simulates_a_system_change() {
 
 #[test]
 fn voter_waits_until_the_others_are_a_majority() {
-    let mut lab = staged(&["x", "x"]);
+    let mut fixture = staged(&["x", "x"]);
     for _ in 0..10 {
-        let mut sightings = sightings(&lab);
+        let mut sightings = sightings(&fixture);
         sightings.set_voters(h(2), [h(1), h(2), h(9)].into());
-        let holds = planner::plan(&lab.fleet, &sightings, NOW).holds;
+        let holds = planner::plan(&fixture.fleet, &sightings, NOW).holds;
         assert!(holds.iter().all(|(hold, _)| hold.needs_person == (hold.why.name() == "voter_needed")));
-        for act in planner::plan(&lab.fleet, &sightings, NOW).acts {
-            lab.apply(act);
+        for act in planner::plan(&fixture.fleet, &sightings, NOW).acts {
+            fixture.apply(act);
         }
     }
-    assert!(lab.fleet.hosts.values().all(|host| host.system_change().is_none()));
-    assert_eq!(granted(&mut lab), [1]);
+    assert!(fixture.fleet.hosts.values().all(|host| host.system_change().is_none()));
+    assert_eq!(plan_grants(&mut fixture), [1]);
 }
 
 #[test]
 fn termination_during_a_trial_halts_the_rollout() {
-    let mut lab = staged(&["x", "x"]);
-    assert_eq!(granted(&mut lab), [1]);
-    let fence = lab.fence(1);
-    lab.apply(report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }));
-    lab.terminate(1);
-    assert_halted(&lab);
+    let mut fixture = staged(&["x", "x"]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
+    let fence = fixture.fence(1);
+    fixture.apply(report(1, SystemReport::Begin { fence, silence_limit: Duration::from_secs(60) }));
+    fixture.terminate(1);
+    assert_halted(&fixture);
 }
 
 #[test]
 fn canary_failure_after_its_trial_halts_the_rollout() {
     for is_lost in [true, false] {
-        let mut lab = staged(&["x", "x"]);
-        assert_eq!(granted(&mut lab), [1]);
-        keep(&mut lab, 1);
+        let mut fixture = staged(&["x", "x"]);
+        assert_eq!(plan_grants(&mut fixture), [1]);
+        finish_trial(&mut fixture, 1);
         if is_lost {
-            lab.terminate(1);
+            fixture.terminate(1);
         } else {
-            lab.report_out(1, Cause::Release);
+            fixture.report_out(1, Cause::Release);
         }
-        assert_halted(&lab);
+        assert_halted(&fixture);
     }
 }
 
 #[test]
 fn failure_on_all_hosts_ignores_the_tolerance() {
-    let mut lab = staged(&["x", "old"]);
-    lab.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
-    assert_eq!(granted(&mut lab), [1]);
-    let state = lab.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
-    let fence = lab.fence(1);
+    let mut fixture = staged(&["x", "old"]);
+    fixture.apply(ask(Request::SetPolicy { policy: Policy { failure_tolerance: 1, ..policy(1) } }));
+    assert_eq!(plan_grants(&mut fixture), [1]);
+    let state = fixture.fleet.hosts[&h(1)].system().unwrap().system_state().unwrap().clone();
+    let fence = fixture.fence(1);
     let end = End::Failed(failure(Cause::Release));
-    lab.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
-    assert!(lab.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
+    fixture.apply(report(1, SystemReport::Ended { fence, end, state, serving: [web()].into() }));
+    assert!(fixture.fleet.services[&ServiceName::system()].quarantine.contains_key(&id("s")));
 }
 
 #[test]
 fn delayed_report_does_not_undo_a_change() {
-    let mut lab = staged(&["x"]);
-    assert_eq!(granted(&mut lab), [1]);
-    keep(&mut lab, 1);
-    assert_refused(&lab.apply(report(1, SystemReport::State(SystemState::default()))), "not now");
+    let mut fixture = staged(&["x"]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
+    finish_trial(&mut fixture, 1);
+    assert_refused(&fixture.apply(report(1, SystemReport::State(SystemState::default()))), "not now");
 }
 
 #[test]
 fn refusal_after_staging_halts_the_rollout() {
-    let mut lab = staged(&["x", "x"]);
-    assert_eq!(granted(&mut lab), [1]);
+    let mut fixture = staged(&["x", "x"]);
+    assert_eq!(plan_grants(&mut fixture), [1]);
     let verdicts = [(id("s"), Verdict::Refused("another processor".into()))].into();
-    lab.apply(report(2, SystemReport::State(SystemState { verdicts, ..SystemState::default() })));
-    granted(&mut lab);
-    assert_halted(&lab);
+    fixture.apply(report(2, SystemReport::State(SystemState { verdicts, ..SystemState::default() })));
+    plan_grants(&mut fixture);
+    assert_halted(&fixture);
 }
 
 #[test]
 fn service_that_never_started_is_retried_on_new_system() {
     for has_served in [false, true] {
-        let mut lab = staged(&["x"]);
-        assert_eq!(granted(&mut lab), [1]);
-        let host = std::sync::Arc::make_mut(lab.fleet.hosts.get_mut(&h(1)).unwrap());
-        let here = host.services.get_mut(&web()).unwrap();
-        here.current.take_if(|_| !has_served);
-        here.failed = Some((id("b"), failure(Cause::Release)));
-        keep(&mut lab, 1);
-        assert_eq!(lab.here(1).failed.is_some(), has_served);
+        let mut fixture = staged(&["x"]);
+        assert_eq!(plan_grants(&mut fixture), [1]);
+        let host = std::sync::Arc::make_mut(fixture.fleet.hosts.get_mut(&h(1)).unwrap());
+        let host_service = host.services.get_mut(&web()).unwrap();
+        host_service.current.take_if(|_| !has_served);
+        host_service.failed = Some((id("b"), failure(Cause::Release)));
+        finish_trial(&mut fixture, 1);
+        assert_eq!(fixture.host_service(1).failed.is_some(), has_served);
     }
 }
 
 #[track_caller]
-fn assert_halted(lab: &Lab) {
-    let phase = &lab.fleet.services[&ServiceName::system()].active().unwrap().phase;
+fn assert_halted(fixture: &Fixture) {
+    let phase = &fixture.fleet.services[&ServiceName::system()].active().unwrap().phase;
     assert!(matches!(phase, crate::fleet::RolloutPhase::Halted { why: Halt::Trial { .. }, .. }), "{phase}");
 }
 
 /// Rolls out an index that names h1, and h2 only if it is `full`. Returns h2's assignment during its turn.
-fn roll_index(lab: &mut Lab, name: &str, reason: &str) -> SystemAssignment {
-    lab.apply(Act::Ask { service: ServiceName::system(), by: by(reason), request: push(name) });
+fn roll_index(fixture: &mut Fixture, name: &str, reason: &str) -> SystemAssignment {
+    fixture.apply(Act::Ask { service: ServiceName::system(), by: by(reason), request: push(name) });
     for host in [1, 2] {
         let is_named = host == 1 || name == "full";
         let verdict = if is_named { Verdict::Ready { system: name.into() } } else { Verdict::Unnamed };
-        let mut state = lab.fleet.assignment(&h(host)).system.unwrap().state;
+        let mut state = fixture.fleet.assignment(&h(host)).system.unwrap().state;
         state.verdicts.insert(id(name), verdict);
-        lab.apply(report(host, SystemReport::State(state)));
+        fixture.apply(report(host, SystemReport::State(state)));
     }
     let mut assigned = None;
-    while let Some(host) = granted(lab).pop() {
+    while let Some(host) = plan_grants(fixture).pop() {
         if host == 2 {
-            assigned = lab.fleet.assignment(&h(host)).system;
+            assigned = fixture.fleet.assignment(&h(host)).system;
         }
-        keep(lab, host);
+        finish_trial(fixture, host);
     }
     assigned.unwrap()
 }
@@ -304,11 +304,11 @@ fn roll_index(lab: &mut Lab, name: &str, reason: &str) -> SystemAssignment {
 #[test]
 fn only_rollback_undoes_releases_on_omitted_hosts() {
     for (reason, undone) in [("roll back to partial: bad", vec![id("full")]), ("again", vec![])] {
-        let mut lab = staged(&["x", "x"]);
+        let mut fixture = staged(&["x", "x"]);
         for name in ["full", "partial", "full"] {
-            roll_index(&mut lab, name, "");
+            roll_index(&mut fixture, name, "");
         }
-        let assigned = roll_index(&mut lab, "partial", reason);
+        let assigned = roll_index(&mut fixture, "partial", reason);
         assert_eq!([assigned.rolls_back, assigned.has_services], [!undone.is_empty(); 2], "{reason}");
         assert_eq!(Vec::from_iter(assigned.undone), undone);
     }

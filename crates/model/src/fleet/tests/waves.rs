@@ -8,21 +8,21 @@ fn start(rollout: RolloutId, hosts: &[u32]) -> Step {
 
 #[test]
 fn wave_needs_pending_hosts_and_a_finished_soak() {
-    let mut lab = Lab::serving(3);
-    let rollout = lab.staged("b");
-    assert_step_refused(&lab.step(Step::EndWave { rollout }), "outdated");
-    assert_step_refused(&lab.step(start(rollout, &[])), "outdated");
-    assert_step_refused(&lab.step(start(rollout, &[1, 9])), "outdated");
-    lab.wave(&[1]);
-    assert_step_refused(&lab.step(start(rollout, &[2])), "outdated");
-    assert_step_refused(&lab.step(Step::EndWave { rollout }), "outdated");
-    lab.grant(1).unwrap();
-    lab.changes(1);
-    assert_step_refused(&lab.step(start(rollout, &[2])), "outdated");
-    lab.end_wave();
-    assert_step_refused(&lab.step(Step::EndWave { rollout }), "outdated");
-    assert_step_refused(&lab.step(start(rollout, &[1])), "outdated");
-    assert_eq!(lab.rollout(rollout).waves, 1, "refused steps change nothing");
-    lab.wave(&[2]);
-    assert_eq!(lab.rollout(rollout).parts[&h(2)].wave, Some(1));
+    let mut fixture = Fixture::serving(3);
+    let rollout = fixture.push_and_stage("b");
+    assert_step_refused(&fixture.step(Step::EndWave { rollout }), "outdated");
+    assert_step_refused(&fixture.step(start(rollout, &[])), "outdated");
+    assert_step_refused(&fixture.step(start(rollout, &[1, 9])), "outdated");
+    fixture.start_wave(&[1]);
+    assert_step_refused(&fixture.step(start(rollout, &[2])), "outdated");
+    assert_step_refused(&fixture.step(Step::EndWave { rollout }), "outdated");
+    fixture.grant(1).unwrap();
+    fixture.finish_change(1);
+    assert_step_refused(&fixture.step(start(rollout, &[2])), "outdated");
+    fixture.end_wave();
+    assert_step_refused(&fixture.step(Step::EndWave { rollout }), "outdated");
+    assert_step_refused(&fixture.step(start(rollout, &[1])), "outdated");
+    assert_eq!(fixture.rollout(rollout).waves, 1, "refused steps change nothing");
+    fixture.start_wave(&[2]);
+    assert_eq!(fixture.rollout(rollout).parts[&h(2)].wave, Some(1));
 }

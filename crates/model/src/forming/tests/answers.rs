@@ -17,7 +17,7 @@ fn answer(record: Record, question: Question) -> (Said, Record) {
     former.due = at(1_000_000);
     let effects = former.handle(request_from("h1", question), at(0));
     let replies: Vec<_> = effects.iter().filter(|e| matches!(e, Effect::Reply(_))).collect();
-    let [Effect::Reply(answer)] = replies[..] else { panic!("not one reply in {effects:?}") };
+    let [Effect::Reply(answer)] = replies[..] else { panic!("expected exactly one reply in {effects:?}") };
     (answer.said.clone(), former.record().clone())
 }
 
@@ -25,13 +25,13 @@ fn answer(record: Record, question: Question) -> (Said, Record) {
 fn agreement_is_persisted_before_the_reply() {
     let mut h2 = former("h2", 2);
     let question = Question::Agree(roster(1, "h1 h2"));
-    expect(
+    assert_effects(
         &mut h2,
         0,
         request_from("h1", question.clone()),
         "persist(agreed 1) reply(agreed) ask(h1 agree?)",
     );
-    expect(&mut h2, 1, request_from("h1", question), "reply(agreed)");
+    assert_effects(&mut h2, 1, request_from("h1", question), "reply(agreed)");
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn unacceptable_rosters_are_refused() {
         ("with a gone host", gone, roster(3, "h1 h2 h3"), Refusal::HasGone { host: id("h3") }),
         ("too few", Record::default(), roster(3, "h2"), Refusal::TooFew { expected: 2 }),
     ];
-    for (what, record, offered, why) in table {
+    for (case, record, offered, why) in table {
         let cluster = offered.cluster.clone();
         let (said, after) = answer(record.clone(), Question::Agree(offered));
-        assert_eq!(said, Said::Refused { cluster, why }, "{what}");
-        assert_eq!(after, record, "{what}: the record changed");
+        assert_eq!(said, Said::Refused { cluster, why }, "{case}");
+        assert_eq!(after, record, "{case}: the record changed");
     }
 }
 
@@ -116,8 +116,8 @@ fn non_member_persists_its_withdrawal() {
         ("agreed to another", agreed(2, "h1 h2"), Record { round: 3, ..agreed(2, "h1 h2") }),
         ("withdrawing", withdrawn(3, "h1 h2"), withdrawn(3, "h1 h2")),
     ];
-    for (what, record, after) in table {
-        assert_eq!(answer(record, withdraw(&asked)), (said.clone(), after), "{what}");
+    for (case, record, after) in table {
+        assert_eq!(answer(record, withdraw(&asked)), (said.clone(), after), "{case}");
     }
 }
 
@@ -127,7 +127,7 @@ fn late_agree_after_withdrawal_is_refused() {
     let late = roster(1, "h1 h2");
     let _ = h2.handle(request_from("h1", withdraw(&late)), at(0));
     let mut h2 = former_with("h2", 2, h2.record().clone());
-    let effects = short(&h2.handle(request_from("h1", Question::Agree(late)), at(1)));
+    let effects = summarize(&h2.handle(request_from("h1", Question::Agree(late)), at(1)));
     assert!(effects.contains("reply(refused)"), "{effects}");
 }
 
@@ -136,7 +136,7 @@ fn roster_with_another_state_directory_is_refused() {
     let mut wiped = roster(3, "h1 h3");
     Arc::make_mut(&mut wiped.seats)[1].identity.host = id("h2");
     let mut h2 = former("h2", 2);
-    let effects = short(&h2.handle(request_from("h1", Question::Agree(wiped)), at(0)));
+    let effects = summarize(&h2.handle(request_from("h1", Question::Agree(wiped)), at(0)));
     assert!(effects.contains("reply(refused)"), "{effects}");
 }
 
@@ -146,11 +146,11 @@ fn contact_initialises_an_agreed_or_withdrawn_host() {
     let contact = Event::Contacted { cluster: offered.cluster.clone(), from: id("h1") };
     for record in [agreed(3, "h1 h2 h3"), withdrawn(3, "h1 h2 h3")] {
         let mut h2 = former_with("h2", 3, record);
-        expect(&mut h2, 0, contact.clone(), "persist(initialising 3) initialise(3)");
+        assert_effects(&mut h2, 0, contact.clone(), "persist(initialising 3) initialise(3)");
         assert_eq!(h2.cluster(), Some(&offered.cluster));
     }
     let mut free = former("h2", 3);
-    expect(&mut free, 0, contact, &format!("refuse(this host has not started cluster {})", offered.cluster));
+    assert_effects(&mut free, 0, contact, &format!("refuse(this host has not started cluster {})", offered.cluster));
     assert_eq!(free.cluster(), None);
 }
 
@@ -159,7 +159,7 @@ fn contact_from_a_terminated_host_is_ignored() {
     let offered = roster(3, "h1 h2 h3");
     let mut h2 = former_with("h2", 3, agreed(3, "h1 h2 h3"));
     let ask = Ask { from: identity("h3"), gone: terminated("h1"), question: withdraw(&offered) };
-    let withdrawn = short(&h2.handle(Event::Asked(ask), at(0)));
+    let withdrawn = summarize(&h2.handle(Event::Asked(ask), at(0)));
     assert!(withdrawn.starts_with("persist(withdrawn 3) reply(withdrawn)"), "{withdrawn}");
     let mut h2 = former_with("h2", 3, h2.record().clone());
     let late = Event::Contacted { cluster: offered.cluster.clone(), from: id("h1") };

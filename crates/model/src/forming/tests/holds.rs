@@ -103,7 +103,7 @@ fn two_clusters_are_reported_and_neither_is_joined() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let _ = h1.handle(response_from("h2", Said::Group { cluster: cluster("c8") }), at(1));
-    let effects = short(&h1.handle(response_from("h3", Said::Group { cluster: cluster("c9") }), at(2)));
+    let effects = summarize(&h1.handle(response_from("h3", Said::Group { cluster: cluster("c9") }), at(2)));
     assert!(!effects.contains("join"), "{effects}");
     assert_eq!(h1.holds()[0].to_string(), "h2 is in cluster c8, but h3 is in c9");
 }
@@ -134,6 +134,6 @@ fn state_uuid_parses_and_displays() {
     let text = "0123abcd-4567-89ef-0123-456789abcdef";
     assert_eq!(text.parse::<StateUuid>().unwrap().to_string(), text);
     for bad in ["", "0123abcd", "0123abcd-4567-89ef-0123-456789abcdeg", "+123abcd456789ef0123456789abcdef"] {
-        assert!(bad.parse::<StateUuid>().is_err(), "{bad:?} was read");
+        assert!(bad.parse::<StateUuid>().is_err(), "{bad:?} should not parse");
     }
 }

@@ -29,7 +29,7 @@ fn form(hosts: u8, absent: &[u8]) -> Option<Formed> {
                 queue.push((*host, Event::DeadlinePassed, None));
             }
         }
-        for (host, event, asker) in std::mem::take(&mut queue) {
+        for (host, event, requester) in std::mem::take(&mut queue) {
             for effect in formers[host].handle(event, at(now)) {
                 let responder = id(&names[host]);
                 match effect {
@@ -41,7 +41,7 @@ fn form(hosts: u8, absent: &[u8]) -> Option<Formed> {
                         }
                     }
                     Effect::Reply(answer) => {
-                        queue.push((asker.unwrap(), Event::Answered { to: responder, answer }, None));
+                        queue.push((requester.unwrap(), Event::Answered { to: responder, answer }, None));
                     }
                     Effect::Initialise(Roster { cluster, .. }) => {
                         queue.push((host, Event::Initialised { cluster }, None));

@@ -15,9 +15,9 @@ use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc, time::Duration};
 use super::*;
 use crate::{ClusterId, HostId, Timestamp};
 
-pub(super) const RETRY: Duration = Duration::from_millis(100);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const HEAD_START: Duration = Duration::from_millis(1000);
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) fn id(name: &str) -> HostId {
     name.parse().unwrap()
@@ -55,7 +55,7 @@ pub(super) fn roster(round: u64, names: &str) -> Roster {
 pub(super) fn former_with(name: &str, expected: usize, record: Record) -> Former {
     let expected = NonZeroUsize::new(expected).unwrap();
     let options =
-        Options { expected, retry: RETRY, head_start: HEAD_START, patience: Some(PATIENCE), together: None };
+        Options { expected, retry: RETRY_INTERVAL, head_start: HEAD_START, patience: Some(SILENCE_TIMEOUT), together: None };
     Former::new(identity(name), options, record, Timestamp(0))
 }
 
@@ -96,19 +96,19 @@ pub(super) fn cluster(name: &str) -> ClusterId {
 }
 
 /// Summarises effects, for example as `persist(agreed 1) reply(agreed) ask(h2 agree?)`.
-pub(super) fn short(effects: &[Effect]) -> String {
-    let words = effects.iter().map(|effect| match effect {
-        Effect::Persist(record) => format!("persist({})", short_standing(&record.standing)),
-        Effect::Reply(answer) => format!("reply({})", short_said(&answer.said)),
-        Effect::Ask { to, ask, .. } => format!("ask({to} {})", short_question(&ask.question)),
+pub(super) fn summarize(effects: &[Effect]) -> String {
+    let summaries = effects.iter().map(|effect| match effect {
+        Effect::Persist(record) => format!("persist({})", summarize_state(&record.standing)),
+        Effect::Reply(answer) => format!("reply({})", summarize_response(&answer.said)),
+        Effect::Ask { to, ask, .. } => format!("ask({to} {})", summarize_request(&ask.question)),
         Effect::Initialise(roster) => format!("initialise({})", roster.round),
         Effect::Join { cluster, .. } => format!("join({cluster})"),
         Effect::Refuse(refused) => format!("refuse({refused})"),
     });
-    words.collect::<Vec<_>>().join(" ")
+    summaries.collect::<Vec<_>>().join(" ")
 }
 
-fn short_standing(standing: &FormingState) -> String {
+fn summarize_state(standing: &FormingState) -> String {
     match standing {
         FormingState::Free => "free".into(),
         FormingState::Agreed(roster) => format!("agreed {}", roster.round),
@@ -118,7 +118,7 @@ fn short_standing(standing: &FormingState) -> String {
     }
 }
 
-fn short_said(said: &Said) -> &'static str {
+fn summarize_response(said: &Said) -> &'static str {
     match said {
         Said::NoGroup { .. } => "no group",
         Said::Group { .. } => "group",
@@ -128,7 +128,7 @@ fn short_said(said: &Said) -> &'static str {
     }
 }
 
-fn short_question(question: &Question) -> &'static str {
+fn summarize_request(question: &Question) -> &'static str {
     match question {
         Question::Group => "group?",
         Question::Agree(_) => "agree?",
@@ -138,7 +138,7 @@ fn short_question(question: &Question) -> &'static str {
 
 /// Handles one event, and asserts its effects.
 #[track_caller]
-pub(super) fn expect(former: &mut Former, now: u64, event: Event, effects: &str) {
-    let what = format!("{event:?}");
-    assert_eq!(short(&former.handle(event, at(now))), effects, "after {what}\nin {:#?}", former.record());
+pub(super) fn assert_effects(former: &mut Former, now: u64, event: Event, effects: &str) {
+    let case = format!("{event:?}");
+    assert_eq!(summarize(&former.handle(event, at(now))), effects, "after {case}\nin {:#?}", former.record());
 }

@@ -19,10 +19,10 @@ fn malformed_rosters_are_rejected() {
     ];
     let whole = roster(1, "h1 h2 h3");
     assert_eq!(whole.check(), Ok(()));
-    for (what, breaks, malformed) in table {
+    for (case, breaks, malformed) in table {
         let mut broken = whole.clone();
         breaks(Arc::make_mut(&mut broken.seats));
-        assert_eq!(broken.check(), Err(malformed), "{what}");
+        assert_eq!(broken.check(), Err(malformed), "{case}");
     }
     assert_eq!(Roster { round: 2, ..whole }.check(), Err(Malformed::Cluster), "another round");
 }
@@ -41,9 +41,9 @@ fn younger_voters_wait_one_head_start() {
     for (other, now) in [("h1", 1), ("h2", 2)] {
         let _ = h3.handle(response_from(other, Said::Agreed { cluster: all.cluster.clone() }), at(now));
     }
-    expect(&mut h3, 1001, Event::DeadlinePassed, "");
+    assert_effects(&mut h3, 1001, Event::DeadlinePassed, "");
     assert_eq!(h3.deadline(), Some(at(1002)));
-    expect(&mut h3, 1002, Event::DeadlinePassed, "persist(initialising 1) initialise(1)");
+    assert_effects(&mut h3, 1002, Event::DeadlinePassed, "persist(initialising 1) initialise(1)");
 }
 
 #[test]
@@ -51,8 +51,8 @@ fn withdrawn_peer_is_not_asked_again() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     let withdrawn = Said::Withdrawn { cluster: all.cluster };
-    expect(&mut h1, 0, response_from("h2", withdrawn), "ask(h3 withdraw?)");
-    expect(&mut h1, 100, Event::DeadlinePassed, "ask(h3 withdraw?)");
+    assert_effects(&mut h1, 0, response_from("h2", withdrawn), "ask(h3 withdraw?)");
+    assert_effects(&mut h1, 100, Event::DeadlinePassed, "ask(h3 withdraw?)");
 }
 
 #[test]
@@ -60,9 +60,9 @@ fn member_ignores_forming_events() {
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Member { cluster: cluster("c1") }));
     let before = h1.clone();
     for now in [0, 100, 10_000] {
-        expect(&mut h1, now, Event::DeadlinePassed, "");
-        expect(&mut h1, now, list("h1 h2 h3"), "");
-        expect(&mut h1, now, response_from("h2", Said::Group { cluster: cluster("c9") }), "");
+        assert_effects(&mut h1, now, Event::DeadlinePassed, "");
+        assert_effects(&mut h1, now, list("h1 h2 h3"), "");
+        assert_effects(&mut h1, now, response_from("h2", Said::Group { cluster: cluster("c9") }), "");
     }
     assert_eq!(h1, before);
 }

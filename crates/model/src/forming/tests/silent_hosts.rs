@@ -25,7 +25,7 @@ fn silent_host_is_omitted_after_the_timeout() {
 
 #[test]
 fn silent_hosts_are_not_omitted_when_unsafe() {
-    for (what, expected, listed, silent) in [
+    for (case, expected, listed, silent) in [
         ("fewer answer than are expected", 3, "h1 h2 h3 h4", "h3 h4"),
         ("fewer than half are expected", 2, "h1 h2 h3 h4", "h4"),
         ("the oldest is silent", 2, "h1 h2 h3", "h1"),
@@ -38,7 +38,7 @@ fn silent_hosts_are_not_omitted_when_unsafe() {
                 let _ = former.handle(response_from(other, no_group()), at(now));
             }
         }
-        assert_eq!(former.record().standing, FormingState::Free, "{what}");
+        assert_eq!(former.record().standing, FormingState::Free, "{case}");
     }
 }
 
@@ -66,21 +66,21 @@ fn response_to_partial_roster(expected: usize, listed: &str, patience: Option<Du
         Effect::Reply(answer) => Some(answer.said),
         _ => None,
     });
-    said.expect("a reply")
+    said.expect("h2 should reply")
 }
 
 #[test]
 fn recipient_validates_omitted_hosts() {
-    assert!(matches!(response_to_partial_roster(3, "h1 h2 h3 h4", Some(PATIENCE)), Said::Agreed { .. }));
-    for (what, expected, listed, patience, missing) in [
-        ("it knows one more, who was not waited for", 3, "h1 h2 h3 h4 h5", Some(PATIENCE), "h5"),
-        ("it expects fewer than half", 2, "h1 h2 h3 h4", Some(PATIENCE), "h4"),
-        ("its release waits for everybody", 3, "h1 h2 h3 h4", None, "h4"),
+    assert!(matches!(response_to_partial_roster(3, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT)), Said::Agreed { .. }));
+    for (case, expected, listed, patience, missing) in [
+        ("it knows a host that the proposer did not wait for", 3, "h1 h2 h3 h4 h5", Some(SILENCE_TIMEOUT), "h5"),
+        ("it expects fewer than half", 2, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT), "h4"),
+        ("it has no timeout for silent hosts", 3, "h1 h2 h3 h4", None, "h4"),
     ] {
         let Said::Refused { why, .. } = response_to_partial_roster(expected, listed, patience) else {
-            panic!("expected a refusal: {what}")
+            panic!("expected a refusal: {case}")
         };
-        assert_eq!(why, Refusal::LeavesOut(vec![listing(missing)]), "{what}");
+        assert_eq!(why, Refusal::LeavesOut(vec![listing(missing)]), "{case}");
     }
 }
 

@@ -109,9 +109,9 @@ impl World {
         let expected = NonZeroUsize::new(self.scenario.expected).unwrap();
         let options = Options {
             expected,
-            retry: RETRY,
-            head_start: RETRY * 5,
-            patience: Some(RETRY * 8),
+            retry: RETRY_INTERVAL,
+            head_start: RETRY_INTERVAL * 5,
+            patience: Some(RETRY_INTERVAL * 8),
             together: None,
         };
         Former::new(identity(&name(node)), options, record, at(self.now))
@@ -240,7 +240,7 @@ impl World {
         self.messages.extend(messages.collect::<Vec<_>>());
     }
 
-    fn handle(&mut self, node: usize, event: Event, asker: Option<usize>) {
+    fn handle(&mut self, node: usize, event: Event, requester: Option<usize>) {
         if self.nodes[node].terminated {
             return;
         }
@@ -249,15 +249,15 @@ impl World {
             if !self.faults_stopped && self.below(100) < self.rates.interrupted {
                 return self.crash(node);
             }
-            self.perform(node, effect, asker);
+            self.perform(node, effect, requester);
         }
     }
 
-    fn perform(&mut self, node: usize, effect: Effect, asker: Option<usize>) {
+    fn perform(&mut self, node: usize, effect: Effect, requester: Option<usize>) {
         match effect {
             Effect::Persist(record) => self.nodes[node].stored = record,
             Effect::Reply(answer) => {
-                let to = asker.expect("a reply should follow a request");
+                let to = requester.expect("a reply should follow a request");
                 self.messages.push(Message { from: node, to, body: Body::Answer(answer) });
             }
             Effect::Ask { to, ask, .. } => {

@@ -1,20 +1,20 @@
 //! Successful changes.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::host::{Exit, Process, TargetHealth};
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
 #[test]
 fn change_runs_its_steps_in_order() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(
-        world.change(Some("a"), Some("b")).run_until(secs(60), settled),
+        world.change(Some("a"), Some("b")).run_until(secs(60), is_settled),
         "{:?}",
         world.host.sighting(world.now)
     );
@@ -43,19 +43,19 @@ fn change_runs_its_steps_in_order() {
 
 #[test]
 fn change_adds_under_a_second_of_overhead() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let began = world.now;
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let started_at = world.now;
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     // Drain 3 s, healthy after 0.3 s, in service after 1 s, soak 5 s.
     let floor = Duration::from_millis(9_300);
-    let took = world.now.since(began);
+    let took = world.now.since(started_at);
     assert!(floor <= took && took < floor + secs(1), "took {took:?}");
 }
 
 #[test]
 fn process_is_kept_running_only_once_it_has_soaked() {
-    let mut world = serving(HEADFUL, Some("a"));
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     world.run(secs(1));
     world.exit_now();
     world.run(secs(3));
@@ -65,16 +65,16 @@ fn process_is_kept_running_only_once_it_has_soaked() {
 
 #[test]
 fn first_release_has_nothing_to_leave_or_stop() {
-    let mut world = serving(HEADFUL, None);
-    assert!(world.change(None, Some("b")).run_until(secs(60), settled));
+    let mut world = serving(WITH_BALANCER, None);
+    assert!(world.change(None, Some("b")).run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["start b", "join"]);
     assert_eq!(world.report_count("changed"), 1);
 }
 
 #[test]
 fn removed_service_drains_and_stops() {
-    let mut world = serving(HEADFUL, Some("a"));
-    assert!(world.change(Some("a"), None).run_until(secs(60), settled));
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    assert!(world.change(Some("a"), None).run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
     world.crash();
@@ -84,16 +84,16 @@ fn removed_service_drains_and_stops() {
 
 #[test]
 fn restart_runs_the_same_steps() {
-    let mut world = serving(HEADFUL, Some("a"));
-    assert!(world.change(Some("a"), Some("a")).run_until(secs(60), settled));
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    assert!(world.change(Some("a"), Some("a")).run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
 }
 
 #[test]
 fn headless_service_neither_leaves_nor_joins() {
-    for setup in [HEADLESS, BARE] {
+    for setup in [PROBE_ONLY, NO_CHECKS] {
         let mut world = serving(setup, Some("a"));
-        assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled), "{setup:?}");
+        assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled), "{setup:?}");
         assert_eq!(world.acts, ["stop", "start b"], "{setup:?}");
         assert_eq!(world.report_count("changed"), 1, "{setup:?}");
     }
@@ -101,16 +101,16 @@ fn headless_service_neither_leaves_nor_joins() {
 
 #[test]
 fn exit_during_soak_fails_without_a_probe() {
-    let mut world = serving(BARE, Some("a"));
-    world.set_behaviour("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::GOOD });
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    let mut world = serving(NO_CHECKS, Some("a"));
+    world.set_behaviour("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::HEALTHY });
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["stop", "start b", "start a"]);
     assert_eq!(world.report_count("reverted"), 1);
 }
 
 #[test]
 fn maintenance_parks_the_host_until_it_is_admitted() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let mut parked = grant(5, Some("a"), Some("a"));
     parked.park = true;
     world.grant(parked.clone());
@@ -124,7 +124,7 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
     parked.park = false;
     parked.phase = PhaseKind::Parked;
     world.grant(parked);
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
     assert_eq!(world.report_count("parked > starting"), 1);
     assert_eq!(world.report_count("changed"), 1);
@@ -132,7 +132,7 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
 
 #[test]
 fn admit_without_a_release_starts_nothing() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let mut parked = grant(5, Some("a"), Some("a"));
     parked.park = true;
     world.grant(parked.clone());
@@ -142,7 +142,7 @@ fn admit_without_a_release_starts_nothing() {
     parked.phase = PhaseKind::Parked;
     parked.to = None;
     world.grant(parked);
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
     assert_eq!(world.report_count("changed"), 1);
@@ -150,7 +150,7 @@ fn admit_without_a_release_starts_nothing() {
 
 #[test]
 fn stale_assignment_does_not_end_maintenance() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let mut parked = grant(101, Some("a"), Some("a"));
     parked.park = true;
     world.grant(parked);
@@ -170,39 +170,39 @@ fn stale_assignment_does_not_end_maintenance() {
     assert_eq!(world.running(), None);
     world.assignment.parked = false;
     world.assign();
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["start a", "join"]);
 }
 
 #[test]
 fn change_needs_a_timely_reply_to_start() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.fleet_latency = secs(4);
     world.change(Some("a"), Some("b")).run(secs(11));
     assert_eq!(world.acts, [""; 0]);
     assert_eq!(world.report_names(), ["granted > draining", "draining > draining", "draining > draining"]);
     world.fleet_latency = secs(1);
-    assert!(world.run_until(secs(90), settled));
+    assert!(world.run_until(secs(90), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 }
 
 #[test]
 fn refused_start_is_retried_later() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.refuses = true;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.refuses_start = true;
     world.change(Some("a"), Some("b")).run(secs(4));
     assert_eq!(world.acts, [""; 0]);
     assert_eq!(world.report_names(), ["granted > draining"], "it waits before it asks again");
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Granted);
     assert!(sighting.trouble.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
-    world.refuses = false;
-    assert!(world.run_until(secs(60), settled));
+    world.refuses_start = false;
+    assert!(world.run_until(secs(60), is_settled));
 }
 
 #[test]
 fn grant_for_an_unstaged_release_is_abandoned() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("zz")).run(secs(5));
     assert_eq!(world.report_names(), ["abandoned"]);
     assert_eq!(world.acts, [""; 0]);
@@ -210,8 +210,8 @@ fn grant_for_an_unstaged_release_is_abandoned() {
 
 #[test]
 fn ready_notification_triggers_a_probe() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), |world| world.running() == Some("b")));
     let set_ready = |world: &mut World, is_ready: bool| {
         let Process::Running { ready, .. } = &mut world.process else { panic!("not running") };
@@ -220,7 +220,7 @@ fn ready_notification_triggers_a_probe() {
     };
     set_ready(&mut world, false);
     world.run(secs(30));
-    world.set_behaviour("b", GOOD);
+    world.set_behaviour("b", HEALTHY);
     let notified_at = world.now;
     set_ready(&mut world, true);
     assert!(world.run_until(secs(60), |world| world.report_count("probing > joining") == 1));
@@ -231,12 +231,12 @@ fn ready_notification_triggers_a_probe() {
 /// One of two instances has crashed and awaits its restart. The other still serves requests.
 #[test]
 fn drain_waits_for_the_instances_that_run() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let alive = world.process.clone();
     let Process::Running { release, fence, .. } = alive.clone() else { panic!("{alive:?}") };
-    let ended = Process::Exited { release, fence, exit: Exit::Code(1), restarts: 0, note: None };
-    world.process = ended.clone();
-    world.instances = vec![alive, ended];
+    let exited = Process::Exited { release, fence, exit: Exit::Code(1), restarts: 0, note: None };
+    world.process = exited.clone();
+    world.instances = vec![alive, exited];
     world.keep = false;
     world.notify();
     world.change(Some("a"), Some("b"));
@@ -250,10 +250,10 @@ fn drain_waits_for_the_instances_that_run() {
 
 #[test]
 fn verification_does_not_use_the_health_deadline() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 300_000;
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(600), settled));
+    assert!(world.run_until(secs(600), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
     assert_eq!(
         (world.report_count("failed"), world.report_count("changed")),
@@ -267,14 +267,14 @@ fn verification_does_not_use_the_health_deadline() {
 #[test]
 fn soak_counts_only_time_in_service() {
     for soak in [secs(1), secs(2), secs(20)] {
-        let mut world = serving(HEADFUL, Some("a"));
-        let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+        let mut world = serving(WITH_BALANCER, Some("a"));
+        let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
         world.assignment.policy.soak = soak;
-        assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
+        assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_soaking));
         // Allow one in-service reading.
         world.run(Duration::from_millis(30));
         world.unhealthy_until = world.now + soak / 2;
-        assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+        assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
         let served = world.now.since(world.unhealthy_until);
         assert!(soak <= served + Duration::from_millis(30), "in service for {served:?} of {soak:?}");
         assert!(served < soak + soak / 4 + secs(1), "in service for {served:?} of {soak:?}");
@@ -283,17 +283,17 @@ fn soak_counts_only_time_in_service() {
 
 #[test]
 fn unobserved_soak_time_is_not_persisted() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     world.assignment.policy.soak = secs(20);
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_soaking));
     world.run(Duration::from_millis(30));
     // The balancer API goes down and the agent restarts. The next reading shows that the host is not in service yet.
     world.api_down_until = world.now + secs(17);
     world.run(secs(16));
     world.crash();
     world.unhealthy_until = world.now + secs(4);
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     let served = world.now.since(world.unhealthy_until);
     assert!(served + Duration::from_millis(100) >= secs(20), "in service for {served:?}");
     assert_eq!(world.running(), Some("b"));
@@ -302,41 +302,41 @@ fn unobserved_soak_time_is_not_persisted() {
 /// The soak timer is already paused by a freeze when a reading shows that the host was not in service.
 #[test]
 fn soak_keeps_its_length_after_a_freeze() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let is = |phase| move |world: &World| world.host.sighting(world.now).phase == phase;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let in_phase = |phase| move |world: &World| world.host.sighting(world.now).phase == phase;
     world.assignment.policy.soak = secs(20);
-    world.set_behaviour("b", Behaviour { in_service: Some(secs(10)), ..GOOD });
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is(PhaseKind::Joining)));
+    world.set_behaviour("b", Behaviour { in_service: Some(secs(10)), ..HEALTHY });
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), in_phase(PhaseKind::Joining)));
     world.freeze(secs(20), secs(0));
-    assert!(world.run_until(secs(60), is(PhaseKind::Soaking)));
+    assert!(world.run_until(secs(60), in_phase(PhaseKind::Soaking)));
     world.run(Duration::from_millis(30));
     world.api_down_until = world.now + secs(12);
     world.run(secs(12));
     world.unhealthy_until = world.now + secs(20);
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     let served = world.now.since(world.unhealthy_until);
     assert!(served + Duration::from_millis(100) >= secs(20), "in service for {served:?}");
 }
 
 #[test]
 fn stale_reading_does_not_end_a_soak() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let soaks =
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let is_soaking =
         |world: &World| world.reports.iter().any(|report| super::world::name(report) == "joining > soaking");
     world.assignment.policy.soak = secs(1);
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), soaks));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_soaking));
     // The in-service reading was stale. The balancer's health checks have not passed yet.
     world.run(Duration::from_millis(200));
     world.unhealthy_until = world.now + secs(2);
     world.run(Duration::from_millis(1_500));
     assert_eq!(world.report_count("changed"), 0, "not in service when its soak was over");
-    assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(60), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
 }
 
 #[test]
 fn broken_slot_does_not_restart_a_quarantined_release() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.grant(ChangeGrant { park: true, fallback: false, ..grant(5, Some("a"), Some("a")) });
     assert!(world.run_until(secs(60), |world| world.report_count("parked") == 1));
     world.assignment.change = None;

@@ -1,11 +1,11 @@
 //! Crash recovery: the agent is killed before each effect in turn, and resumes from its ledger.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
@@ -14,12 +14,12 @@ fn count(world: &World, act: &str) -> usize {
 }
 
 /// Runs a change from a to b with a crash before each effect in turn, and passes each final state to `check`.
-fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, usize)) {
+fn crash_before_each_effect(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, usize)) {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(setup, Some("a"));
         world.set_behaviour("b", behaviour);
         world.crash_at = crash_at;
-        let ended = world.change(Some("a"), Some("b")).run_until(secs(900), settled);
+        let ended = world.change(Some("a"), Some("b")).run_until(secs(900), is_settled);
         assert!(ended, "crash before effect {crash_at:?}: {:?}", world.host.sighting(world.now));
         world.crash_at = None;
         world.run(secs(30));
@@ -34,8 +34,8 @@ fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, u
 
 #[test]
 fn good_change_survives_any_agent_crash() {
-    for setup in [HEADFUL, HEADLESS, BARE] {
-        crash_everywhere(setup, GOOD, |world, at| {
+    for setup in [WITH_BALANCER, PROBE_ONLY, NO_CHECKS] {
+        crash_before_each_effect(setup, HEALTHY, |world, at| {
             assert_eq!(world.running(), Some("b"), "{setup:?}, crash before effect {at}");
             assert_eq!(world.host.ledger().serving, Some(release("b")), "crash before effect {at}");
             let starts = (count(world, "start a"), count(world, "start b"), count(world, "stop"));
@@ -53,13 +53,13 @@ fn good_change_survives_any_agent_crash() {
 #[test]
 fn bad_change_reverts_despite_any_agent_crash() {
     let bad = [
-        Behaviour { in_service: None, ..GOOD },
-        Behaviour { healthy: None, ..GOOD },
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD },
-        Behaviour { exits: Some((secs(4), 7)), ..GOOD },
+        Behaviour { in_service: None, ..HEALTHY },
+        Behaviour { healthy: None, ..HEALTHY },
+        Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY },
+        Behaviour { exits: Some((secs(4), 7)), ..HEALTHY },
     ];
     for behaviour in bad {
-        crash_everywhere(HEADFUL, behaviour, |world, at| {
+        crash_before_each_effect(WITH_BALANCER, behaviour, |world, at| {
             assert_eq!(world.running(), Some("a"), "crash before effect {at}");
             assert_eq!(world.host.ledger().serving, Some(release("a")), "crash before effect {at}");
             let starts = (count(world, "start a"), count(world, "start b"));
@@ -74,7 +74,7 @@ fn bad_change_reverts_despite_any_agent_crash() {
 #[test]
 fn migration_starts_once_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.crash_at = crash_at;
         world.migrate("b", 5);
         world.run(secs(3));
@@ -92,7 +92,7 @@ fn migration_starts_once_despite_any_agent_crash() {
 #[test]
 fn reboot_resumes_the_change() {
     for act in ["leave", "stop", "start b", "join"] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.change(Some("a"), Some("b"));
         assert!(
             world.run_until(secs(60), |world| world.acts.last().is_some_and(|last| last == act)),
@@ -100,7 +100,7 @@ fn reboot_resumes_the_change() {
         );
         world.run(Duration::from_millis(50));
         world.reboot();
-        assert!(world.run_until(secs(120), settled), "{act}: {:?}", world.host.sighting(world.now));
+        assert!(world.run_until(secs(120), is_settled), "{act}: {:?}", world.host.sighting(world.now));
         assert_eq!(world.running(), Some("b"), "{act}: {:?}", world.acts);
         assert_eq!(world.report_count("failed"), 0, "{act}: a reboot is not a failure");
     }
@@ -108,22 +108,22 @@ fn reboot_resumes_the_change() {
 
 #[test]
 fn first_release_reverts_from_its_second_drain() {
-    let mut world = serving(HEADFUL, None);
+    let mut world = serving(WITH_BALANCER, None);
     world.change(None, Some("b"));
     assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
     world.run(Duration::from_millis(50));
     world.reboot();
-    let mut given = world.assignment.change.clone().unwrap();
-    given.revert = true;
-    world.grant(given);
-    assert!(world.run_until(secs(120), settled), "{:?}", world.acts);
+    let mut change_grant = world.assignment.change.clone().unwrap();
+    change_grant.revert = true;
+    world.grant(change_grant);
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.acts);
     assert_eq!((world.report_count("abandoned"), world.report_count("reverted")), (0, 1));
     assert_eq!(count(&world, "start b"), 1);
 }
 
 #[test]
 fn first_release_fails_if_second_drain_times_out() {
-    let mut world = serving(HEADFUL, None);
+    let mut world = serving(WITH_BALANCER, None);
     world.change(None, Some("b"));
     assert!(world.run_until(secs(60), |world| count(world, "join") == 1));
     world.run(Duration::from_millis(50));
@@ -139,20 +139,20 @@ fn first_release_fails_if_second_drain_times_out() {
 
 #[test]
 fn reboot_during_abort_restores_the_old_release() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(3_600);
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(600), |world| world.acts.last().is_some_and(|last| last == "join")));
     world.reboot();
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("a"));
     assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
 }
 
 #[test]
 fn deadline_survives_agent_restarts() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(30), |world| world.acts.last().is_some_and(|act| act == "start b")));
     let started = world.now;
@@ -167,13 +167,13 @@ fn deadline_survives_agent_restarts() {
 
 #[test]
 fn change_ends_despite_repeated_agent_crashes() {
-    for (behaviour, running) in [(GOOD, "b"), (Behaviour { in_service: None, ..GOOD }, "a")] {
+    for (behaviour, running) in [(HEALTHY, "b"), (Behaviour { in_service: None, ..HEALTHY }, "a")] {
         for every in 12..60 {
-            let mut world = serving(HEADFUL, Some("a"));
+            let mut world = serving(WITH_BALANCER, Some("a"));
             world.set_behaviour("b", behaviour);
             world.crash_at = Some(every);
             world.crash_every = Some(every);
-            let ended = world.change(Some("a"), Some("b")).run_until(secs(1_800), settled);
+            let ended = world.change(Some("a"), Some("b")).run_until(secs(1_800), is_settled);
             assert!(ended, "crash every {every} effects: {:?}", world.host.sighting(world.now));
             assert_eq!(world.running(), Some(running), "crash every {every} effects");
             assert_eq!(count(&world, "start b"), 1, "crash every {every} effects: {:?}", world.acts);
@@ -185,9 +185,9 @@ fn change_ends_despite_repeated_agent_crashes() {
 fn first_release_and_removal_survive_any_agent_crash() {
     for (from, to) in [(None, Some("b")), (Some("a"), None)] {
         let run = |crash_at: Option<usize>| {
-            let mut world = serving(HEADFUL, from);
+            let mut world = serving(WITH_BALANCER, from);
             world.crash_at = crash_at;
-            assert!(world.change(from, to).run_until(secs(900), settled), "crash before effect {crash_at:?}");
+            assert!(world.change(from, to).run_until(secs(900), is_settled), "crash before effect {crash_at:?}");
             world
         };
         for at in 0..run(None).effects {
@@ -201,9 +201,9 @@ fn first_release_and_removal_survive_any_agent_crash() {
 #[test]
 fn stuck_host_recovers_despite_any_agent_crash() {
     let run = |crash_at: Option<usize>| {
-        let mut world = serving(HEADFUL, Some("a"));
-        world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
-        world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+        let mut world = serving(WITH_BALANCER, Some("a"));
+        world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+        world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
         world.crash_at = crash_at;
         world.change(Some("a"), Some("b")).run(secs(200));
         assert!(
@@ -213,8 +213,8 @@ fn stuck_host_recovers_despite_any_agent_crash() {
         );
         assert_eq!(world.running(), Some("a"), "crash before effect {crash_at:?}");
         let effects = world.effects;
-        world.set_behaviour("a", GOOD);
-        assert!(world.run_until(secs(60), settled), "crash before effect {crash_at:?}");
+        world.set_behaviour("a", HEALTHY);
+        assert!(world.run_until(secs(60), is_settled), "crash before effect {crash_at:?}");
         assert_eq!(world.host.ledger().serving, Some(release("a")));
         effects
     };
@@ -225,23 +225,23 @@ fn stuck_host_recovers_despite_any_agent_crash() {
 
 #[test]
 fn restarted_agent_does_not_repeat_a_start() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 300_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.crash();
-    assert!(world.run_until(secs(20), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(20), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
     // The process exits while the agent is down.
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
     world.verify_ms = 2_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.run(Duration::from_millis(500));
     world.crash();
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(count(&world, "start b"), 1, "{:?}", world.acts);
     assert_eq!((world.report_count("failed"), world.running()), (1, Some("a")));
 }

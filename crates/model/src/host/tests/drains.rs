@@ -3,7 +3,7 @@
 use super::{balancer::Registration, *};
 use crate::Timestamp;
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
@@ -11,23 +11,23 @@ fn settled(world: &World) -> bool {
 fn reported_drain_time_extends_the_deadline() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = long;
     world.reported_drain = Some(long);
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
     // The drain outlasts the reported time, which is first longer and then shorter than the policy's deadline.
     for (reported, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = secs(36_000);
         world.reported_drain = Some(reported);
-        let began = world.now;
+        let started_at = world.now;
         let over = |world: &World| world.report_count("draining > aborting") == 1;
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), over));
-        let took = world.now.since(began);
+        let took = world.now.since(started_at);
         assert!(limit <= took && took < limit + secs(5), "it drained for {took:?} instead of {limit:?}");
-        assert!(world.run_until(secs(600), settled));
+        assert!(world.run_until(secs(600), is_settled));
         assert_eq!(world.acts, ["leave", "join"]);
     }
 }
@@ -35,11 +35,11 @@ fn reported_drain_time_extends_the_deadline() {
 #[test]
 fn abandoned_drain_rejoins_without_a_known_release() {
     // After `locks break`, the fleet may not know which release the host runs.
-    let mut world = serving(HEADFUL, Some("a"));
-    let mut given = grant(5, None, Some("b"));
-    given.fallback = false;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let mut change_grant = grant(5, None, Some("b"));
+    change_grant.fallback = false;
     world.drain = secs(36_000);
-    world.grant(given);
+    world.grant(change_grant);
     assert!(world.run_until(secs(1800), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
     assert_eq!(world.running(), Some("a"));
 }
@@ -49,23 +49,23 @@ fn drain_deadline_is_persisted_and_extended_once() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
     // The agent restarts after the policy's deadline, during a balancer outage.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = long;
     world.reported_drain = Some(long);
     world.change(Some("a"), Some("b")).run(deadline + secs(60));
     world.crash();
     world.api_down_until = world.now + secs(30);
-    assert!(world.run_until(secs(900), settled));
+    assert!(world.run_until(secs(900), is_settled));
     assert_eq!(world.running(), Some("b"), "{:?}", world.report_names());
 
     // Another client keeps registering the target.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(300);
     world.reported_drain = Some(secs(300));
-    let began = world.now;
+    let started_at = world.now;
     world.change(Some("a"), Some("b"));
     let over = |world: &World| world.report_count("draining > aborting") == 1;
-    while world.now.since(began) < deadline + secs(60) && !over(&world) {
+    while world.now.since(started_at) < deadline + secs(60) && !over(&world) {
         world.registration = Registration::Joined(Timestamp(0));
         world.run(secs(1));
     }
@@ -76,24 +76,24 @@ fn drain_deadline_is_persisted_and_extended_once() {
 fn drain_end_is_detected_with_few_polls() {
     // A poll takes 20 ms. The end of the drain is noticed within one poll and one interval.
     for (drain, max_polls) in [(secs(4), 28), (secs(30), 48), (secs(300), 190)] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = drain;
         world.reported_drain = Some(drain);
-        let began = world.now;
+        let started_at = world.now;
         let stops = |world: &World| world.acts == ["leave", "stop"];
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
-        let late = world.now.since(began).saturating_sub(drain);
+        let late = world.now.since(started_at).saturating_sub(drain);
         assert!(late < Duration::from_millis(250), "{drain:?}: seen {late:?} late");
-        assert!(world.standing_read <= max_polls, "{drain:?}: {} polls", world.standing_read);
+        assert!(world.health_queries <= max_polls, "{drain:?}: {} polls", world.health_queries);
     }
     // A drain that ends earlier than reported is also noticed promptly.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(1);
     world.reported_drain = Some(secs(300));
-    let began = world.now;
+    let started_at = world.now;
     let stops = |world: &World| world.acts == ["leave", "stop"];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
-    let late = world.now.since(began).saturating_sub(world.drain);
+    let late = world.now.since(started_at).saturating_sub(world.drain);
     assert!(late < Duration::from_millis(400), "seen {late:?} late");
 }
 
@@ -101,11 +101,11 @@ fn drain_end_is_detected_with_few_polls() {
 fn abort_ends_only_when_the_host_is_registered_again() {
     // Depending on when the outage ends, a health query succeeds before the next attempt to register.
     for outage in 0..40 {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = secs(60);
         world.change(Some("a"), Some("b")).run(secs(5));
         world.api_down_until = world.now + Policy::default().deadlines.drain + secs(600 + outage);
-        assert!(world.run_until(secs(3600), settled));
+        assert!(world.run_until(secs(3600), is_settled));
         assert_eq!(world.acts, ["leave", "join"], "{outage}");
     }
 }

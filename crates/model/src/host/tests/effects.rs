@@ -23,48 +23,48 @@ impl World {
             Effect::Log(text) => self.logs.push(text),
             Effect::Observe { ticket } => {
                 let result = self.query_supervisor();
-                self.later(5, Event::Observed { ticket, result });
+                self.send_after(5, Event::Observed { ticket, result });
             }
             Effect::QueryStanding { ticket, age } => {
-                let (old, result) = match &self.cached_standing {
+                let (old, result) = match &self.cached_health {
                     Some((at, standing)) if self.now.since(*at) < age => {
                         (self.now.since(*at), Ok(standing.clone()))
                     }
                     _ => {
-                        self.standing_read += 1;
+                        self.health_queries += 1;
                         (Duration::ZERO, self.check_balancer_api().map(|()| self.standing()))
                     }
                 };
-                self.later(20, Event::StandingRead { ticket, age: old, result });
+                self.send_after(20, Event::StandingRead { ticket, age: old, result });
             }
             Effect::QueryStaged { ticket } => {
                 let text = "list the store: no such file".to_owned();
                 let gone = ObservedFault { kind: FaultKind::Transient, text };
-                let result = if self.store_is_gone { Err(gone) } else { Ok(self.staged.clone()) };
-                self.later(5, Event::StagedRead { ticket, result });
+                let result = if self.store_is_down { Err(gone) } else { Ok(self.staged.clone()) };
+                self.send_after(5, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, preflight } => {
                 let usable = if preflight && self.setup.headful { self.check_balancer_api() } else { Ok(()) };
                 let result = usable.and_then(|()| self.stage(release));
-                self.later(400, Event::StageEnded { ticket, result });
+                self.send_after(400, Event::StageEnded { ticket, result });
             }
             Effect::Collect { ticket, keep } => {
                 let removed: Vec<_> = self.staged.difference(&keep).cloned().collect();
                 self.staged.retain(|release| keep.contains(release));
-                self.later(5, Event::Collected { ticket, result: Ok(removed) });
+                self.send_after(5, Event::Collected { ticket, result: Ok(removed) });
             }
             Effect::PrestartCheck { ticket, .. } => {
                 let outlook = self.outlook.clone();
-                self.later(self.prestart_check_ms, Event::PrestartChecked { ticket, outlook });
+                self.send_after(self.prestart_check_ms, Event::PrestartChecked { ticket, outlook });
             }
             Effect::Leave { ticket, next } => {
                 self.next = next;
                 let result = self.leave().map(|()| self.reported_drain);
-                self.later(20, Event::Left { ticket, result });
+                self.send_after(20, Event::Left { ticket, result });
             }
             Effect::Join { ticket } => {
                 let result = self.join();
-                self.later(20, Event::Joined { ticket, result });
+                self.send_after(20, Event::Joined { ticket, result });
             }
             effect => self.supervise(effect),
         }
@@ -73,48 +73,48 @@ impl World {
     fn query_supervisor(&self) -> Result<Observation, ObservedFault> {
         let text = "connect to the keeper of web: too many open files".to_owned();
         let fault = ObservedFault { kind: FaultKind::Transient, text };
-        if self.supervisor_is_gone { Err(fault) } else { Ok(self.observed()) }
+        if self.supervisor_is_down { Err(fault) } else { Ok(self.observed()) }
     }
 
     fn supervise(&mut self, effect: Effect) {
         match effect {
-            Effect::Stop { ticket, .. } if self.supervisor_is_gone => {
+            Effect::Stop { ticket, .. } if self.supervisor_is_down => {
                 let result = self.query_supervisor().map_err(Denied::Fault);
-                self.later(50, Event::Stopped { ticket, result });
+                self.send_after(50, Event::Stopped { ticket, result });
             }
             Effect::Stop { ticket, fence, .. } => {
                 let result = self.stop(fence);
-                self.later(50, Event::Stopped { ticket, result });
+                self.send_after(50, Event::Stopped { ticket, result });
             }
             Effect::VerifyAndStart { ticket, fence, release } => {
                 let result = self.start(fence, release.id);
-                self.later(self.verify_ms, Event::Started { ticket, result });
+                self.send_after(self.verify_ms, Event::Started { ticket, result });
             }
             Effect::KeepRunning { ticket, fence, keep } => {
                 let result = self.check_fence(fence);
                 self.keep = keep;
                 self.restart_if_kept();
-                self.later(5, Event::Kept { ticket, result });
+                self.send_after(5, Event::Kept { ticket, result });
             }
             Effect::Probe { ticket } => {
                 let result = self.probe();
-                self.later(self.probe_ms, Event::Probed { ticket, result });
+                self.send_after(self.probe_ms, Event::Probed { ticket, result });
             }
             Effect::Migrate { ticket, fence, release, .. } => {
                 let result = self.start_migration(fence, release.id).map(|()| self.observed());
-                self.later(10, Event::MigrateCalled { ticket, result });
+                self.send_after(10, Event::MigrateCalled { ticket, result });
             }
             Effect::StopMigration { ticket, .. } => {
                 self.acts.push("stop migration".into());
-                let result = self.denial("stop migration").map(|()| {
+                let result = self.take_injected_error("stop migration").map(|()| {
                     self.end_migration(Exit::Signal(15));
                     self.observed()
                 });
-                self.later(10, Event::MigrationStopped { ticket, result });
+                self.send_after(10, Event::MigrationStopped { ticket, result });
             }
             Effect::ReadTail { ticket, fence, .. } => {
                 let result = Ok(format!("the last words under {fence}"));
-                self.later(3, Event::TailRead { ticket, result });
+                self.send_after(3, Event::TailRead { ticket, result });
             }
             Effect::Propose { id, report } => self.propose(id, report),
             other => panic!("{other:?} is performed elsewhere"),
@@ -145,13 +145,13 @@ impl World {
     }
 
     fn join(&mut self) -> Result<(), ObservedFault> {
-        assert!(self.is_healthy() || self.setup.probe, "P4: joined without a process");
+        assert!(self.is_healthy() || self.setup.probe, "promise P4 (order): joined without a process");
         self.check_balancer_api()?;
         self.acts.push("join".into());
         if !matches!(self.registration, Registration::Joined(_)) {
             let old = self.host.sighting(self.now).phase == PhaseKind::Aborting;
             // An abort rejoins with a process that was never stopped, so it needs no probe.
-            assert!(old || self.is_healthy(), "P4: joined before the probe passed");
+            assert!(old || self.is_healthy(), "promise P4 (order): joined before the probe passed");
             self.registration = Registration::Joined(self.now);
         }
         Ok(())
@@ -168,7 +168,7 @@ impl World {
     }
 
     /// Consumes and returns the injected error for an operation, if there is one.
-    fn denial(&mut self, what: &str) -> Result<(), Denied> {
+    fn take_injected_error(&mut self, what: &str) -> Result<(), Denied> {
         match self.injected_errors.iter().position(|(denied, _)| *denied == what) {
             Some(at) => Err(self.injected_errors.remove(at).1),
             None => Ok(()),
@@ -176,11 +176,11 @@ impl World {
     }
 
     fn stop(&mut self, fence: Fence) -> Result<Observation, Denied> {
-        self.denial("stop")?;
+        self.take_injected_error("stop")?;
         self.check_fence(fence)?;
         if let Process::Running { .. } = self.process {
             let gone = matches!(self.standing(), TargetHealth::Absent);
-            assert!(gone || !self.setup.headful, "P4: stopped while the balancer says {:?}", self.standing());
+            assert!(gone || !self.setup.headful, "promise P4 (order): stopped while the balancer says {:?}", self.standing());
             self.acts.push("stop".into());
         }
         self.process = Process::Stopped;
@@ -190,7 +190,7 @@ impl World {
     }
 
     fn start(&mut self, fence: Fence, id: ReleaseId) -> Result<Observation, Denied> {
-        self.denial("start")?;
+        self.take_injected_error("start")?;
         self.check_fence(fence)?;
         if let Process::Running { release, fence: under, .. } = &self.process {
             if (release, *under) == (&id, fence) {
@@ -210,7 +210,7 @@ impl World {
     }
 
     fn start_migration(&mut self, fence: Fence, id: ReleaseId) -> Result<(), Denied> {
-        self.denial("migrate")?;
+        self.take_injected_error("migrate")?;
         if self.migrations_forgotten > 0 {
             self.migrations_forgotten -= 1;
             return Ok(());
@@ -243,7 +243,7 @@ impl World {
         if self.fleet.is_some() {
             return self.propose_to_real_fleet(id, report);
         }
-        let answer = if asks && self.refuses { Answer::Refused("no".into()) } else { Answer::Accepted };
+        let answer = if asks && self.refuses_start { Answer::Refused("no".into()) } else { Answer::Accepted };
         if answer == Answer::Accepted {
             self.apply_report(&report);
         }
@@ -251,7 +251,7 @@ impl World {
         self.proposed.push(id.0);
         let took = self.fleet_latency;
         let ms = u64::try_from(took.as_millis()).unwrap();
-        self.later(ms, Event::ReportAnswered { id, answer, took });
+        self.send_after(ms, Event::ReportAnswered { id, answer, took });
     }
 
     /// Applies a report to the stub fleet's assignment.

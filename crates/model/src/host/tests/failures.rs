@@ -1,7 +1,7 @@
 //! Failed changes.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     host::{Exit, FaultKind, Process},
 };
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
@@ -21,11 +21,11 @@ fn failure(world: &World) -> Failure {
     failed.expect("a failure should be reported")
 }
 
-fn fails(behaviour: Behaviour) -> World {
-    let mut world = serving(HEADFUL, Some("a"));
+fn run_failing_change(behaviour: Behaviour) -> World {
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", behaviour);
     assert!(
-        world.change(Some("a"), Some("b")).run_until(secs(600), settled),
+        world.change(Some("a"), Some("b")).run_until(secs(600), is_settled),
         "{:?}",
         world.host.sighting(world.now)
     );
@@ -38,7 +38,7 @@ fn fails(behaviour: Behaviour) -> World {
 
 #[test]
 fn release_that_exits_at_start_fails_at_once() {
-    let world = fails(Behaviour { exits: Some((Duration::from_millis(100), 3)), ..GOOD });
+    let world = run_failing_change(Behaviour { exits: Some((Duration::from_millis(100), 3)), ..HEALTHY });
     assert_eq!(world.acts, ["leave", "stop", "start b", "start a", "join"]);
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Probing, Cause::Release));
@@ -48,17 +48,17 @@ fn release_that_exits_at_start_fails_at_once() {
 
 #[test]
 fn failure_reason_includes_the_supervisors_note() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.note = Some("it left 2 processes behind".to_owned());
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 0)), ..GOOD });
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(600), settled));
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 0)), ..HEALTHY });
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(600), is_settled));
     assert_eq!(failure(&world).reason, "exited with code 0; it left 2 processes behind");
 }
 
 #[test]
 fn unknown_exit_does_not_blame_the_release() {
     // The host loses power between changes.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(20));
     world.clear_history();
     world.reboot();
@@ -73,20 +73,20 @@ fn unknown_exit_does_not_blame_the_release() {
     assert_eq!(failure_cause(&world), Some(Cause::Surroundings), "{:?}", world.report_names());
 
     // A process started by a previous keeper exits during a change.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Joining));
     let Process::Running { release, fence, .. } = world.process.clone() else { panic!("b does not run") };
     world.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
     world.notify();
-    assert!(world.run_until(secs(600), settled));
+    assert!(world.run_until(secs(600), is_settled));
     assert_eq!(failure_cause(&world), Some(Cause::Surroundings), "{:?}", world.report_names());
     assert_eq!(world.running(), Some("a"));
 }
 
 #[test]
 fn release_that_is_never_healthy_fails_at_deadline() {
-    let world = fails(Behaviour { healthy: None, ..GOOD });
+    let world = run_failing_change(Behaviour { healthy: None, ..HEALTHY });
     assert_eq!(world.acts, ["leave", "stop", "start b", "stop", "start a", "join"]);
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Probing, Cause::Release));
@@ -95,7 +95,7 @@ fn release_that_is_never_healthy_fails_at_deadline() {
 
 #[test]
 fn unhealthy_target_fails_and_drains_before_stop() {
-    let world = fails(Behaviour { in_service: None, ..GOOD });
+    let world = run_failing_change(Behaviour { in_service: None, ..HEALTHY });
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"]);
     let failure = failure(&world);
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Joining, Cause::Release));
@@ -103,22 +103,22 @@ fn unhealthy_target_fails_and_drains_before_stop() {
 
 #[test]
 fn target_stuck_in_initial_does_not_blame_the_release() {
-    let world = fails(Behaviour { in_service: Some(secs(500)), ..GOOD });
+    let world = run_failing_change(Behaviour { in_service: Some(secs(500)), ..HEALTHY });
     assert_eq!(failure(&world).cause, Cause::Surroundings);
 }
 
 #[test]
 fn release_that_exits_while_it_soaks_fails() {
-    let world = fails(Behaviour { exits: Some((secs(4), 0)), ..GOOD });
+    let world = run_failing_change(Behaviour { exits: Some((secs(4), 0)), ..HEALTHY });
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "start a", "join"]);
     assert_eq!(failure(&world).phase, PhaseKind::Soaking);
 }
 
 #[test]
 fn first_release_that_fails_leaves_nothing_running() {
-    let mut world = serving(HEADFUL, None);
-    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
-    assert!(world.change(None, Some("b")).run_until(secs(600), settled));
+    let mut world = serving(WITH_BALANCER, None);
+    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
+    assert!(world.change(None, Some("b")).run_until(secs(600), is_settled));
     assert_eq!(world.acts, ["start b", "join", "leave", "stop"]);
     assert_eq!(world.report_names().last().map(String::as_str), Some("reverted"));
     assert_eq!((world.running(), &world.host.ledger().serving), (None, &None));
@@ -126,7 +126,7 @@ fn first_release_that_fails_leaves_nothing_running() {
 
 #[test]
 fn throttled_balancer_only_delays_a_change() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(30), |world| world.acts.last().is_some_and(|act| act == "start b")));
     world.api_down_until = world.now + secs(400);
@@ -137,16 +137,16 @@ fn throttled_balancer_only_delays_a_change() {
         sighting.trouble.is_some_and(|trouble| trouble.contains("slow down; retrying in")),
         "the status shows the error"
     );
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!((world.report_count("failed"), world.report_count("changed")), (0, 1));
 }
 
 #[test]
 fn drain_timeout_rejoins_the_balancer() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(3_600);
     let pid = world.host.sighting(world.now).pid;
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(600), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(600), is_settled));
     assert_eq!(world.acts, ["leave", "join"]);
     assert_eq!(world.report_names(), ["granted > draining", "draining > aborting", "abandoned"]);
     assert_eq!(world.host.sighting(world.now).pid, pid, "the old process was never stopped");
@@ -154,7 +154,7 @@ fn drain_timeout_rejoins_the_balancer() {
 
 #[test]
 fn drain_timeout_restarts_a_lost_process_promptly() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let drain = world.assignment.policy.deadlines.drain;
     world.api_down_until = world.now + drain;
     world.change(Some("a"), Some("b")).run(secs(1));
@@ -170,14 +170,14 @@ fn drain_timeout_restarts_a_lost_process_promptly() {
     let back = |world: &World| world.running() == Some("a");
     let soon = world.assignment.policy.deadlines.join / 4;
     assert!(world.run_until(soon, back), "{:?}", world.host.sighting(world.now));
-    assert!(world.run_until(secs(600), settled));
+    assert!(world.run_until(secs(600), is_settled));
     assert_eq!(world.report_count("failed"), 0, "{:?}", world.report_names());
 }
 
 #[test]
 fn revert_stops_an_unexpected_release_first() {
     // The host finished a change after an operator broke its slot, so the grant names the wrong old release.
-    let mut world = serving(HEADFUL, Some("b"));
+    let mut world = serving(WITH_BALANCER, Some("b"));
     let wrong = grant(5, Some("a"), Some("c"));
     world.grant(wrong.clone());
     assert!(
@@ -187,16 +187,16 @@ fn revert_stops_an_unexpected_release_first() {
     );
     world.run(Duration::from_millis(100));
     world.grant(ChangeGrant { revert: true, ..wrong });
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!((world.running(), world.report_count("stuck")), (Some("a"), 0), "{:?}", world.report_names());
     assert!(world.acts.ends_with(&["stop".into(), "start a".into(), "join".into()]), "{:?}", world.acts);
 }
 
 #[test]
 fn denied_deregistration_abandons_the_change() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.leave_fault = Some(FaultKind::Permanent);
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(10), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(10), is_settled));
     assert_eq!(world.report_names(), ["granted > draining", "draining > aborting", "abandoned"]);
     let reason = world.reports.iter().find_map(|report| match report {
         Report::Abandoned { reason, .. } => Some(reason.clone()),
@@ -212,9 +212,9 @@ fn denied_deregistration_abandons_the_change() {
 
 #[test]
 fn host_is_stuck_until_the_old_release_recovers() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
-    world.set_behaviour("a", Behaviour { exits: Some((secs(2), 1)), healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
+    world.set_behaviour("a", Behaviour { exits: Some((secs(2), 1)), healthy: None, ..HEALTHY });
     world.change(Some("a"), Some("b")).run(secs(600));
     assert_eq!(
         (world.report_count("failed"), world.report_count("stuck"), world.report_count("reverted")),
@@ -223,35 +223,35 @@ fn host_is_stuck_until_the_old_release_recovers() {
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Stuck);
     assert!(sighting.restarts > 0, "the keeper keeps restarting it");
-    world.set_behaviour("a", GOOD);
+    world.set_behaviour("a", HEALTHY);
     world.exit_now();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for.unwrap_or_default();
-    let soaks = |world: &World| waits_for(world).starts_with("the soak to end, up to ");
-    assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
-    assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
+    let is_soaking = |world: &World| waits_for(world).starts_with("the soak to end, up to ");
+    assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
+    assert!(world.run_until(secs(60), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.report_names().last().map(String::as_str), Some("reverted"));
 }
 
 #[test]
 fn stuck_host_takes_a_newer_grant() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { exits: Some((secs(1), 1)), healthy: None, ..GOOD });
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { exits: Some((secs(1), 1)), healthy: None, ..HEALTHY });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     world.change(Some("a"), Some("b")).run(secs(200));
     assert_eq!(world.report_count("stuck"), 1);
     world.clear_history();
     world.grant(grant(9, Some("a"), Some("c")));
-    assert!(world.run_until(secs(60), settled));
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start c", "join"]);
 }
 
 #[test]
 fn failure_without_fallback_stops_and_reports_stuck() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
-    let mut given = grant(5, Some("a"), Some("b"));
-    given.fallback = false;
-    world.grant(given);
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
+    let mut change_grant = grant(5, Some("a"), Some("b"));
+    change_grant.fallback = false;
+    world.grant(change_grant);
     world.run(secs(600));
     assert_eq!((world.report_count("failed"), world.report_count("stuck")), (1, 1));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "stop"]);
@@ -265,16 +265,16 @@ fn revert_works_from_every_step() {
         ("start b", vec!["leave", "stop", "start b", "stop", "start a", "join"], "reverted"),
         ("join", vec!["leave", "stop", "start b", "join", "leave", "stop", "start a", "join"], "reverted"),
     ] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.change(Some("a"), Some("b"));
         assert!(
             world.run_until(secs(60), |world| world.acts.last().is_some_and(|last| last == act)),
             "{act}"
         );
-        let mut given = world.assignment.change.clone().unwrap();
-        given.revert = true;
-        world.grant(given);
-        assert!(world.run_until(secs(60), settled), "{act}");
+        let mut change_grant = world.assignment.change.clone().unwrap();
+        change_grant.revert = true;
+        world.grant(change_grant);
+        assert!(world.run_until(secs(60), is_settled), "{act}");
         assert_eq!(world.acts, acts, "{act}");
         assert_eq!(world.report_names().last().map(String::as_str), Some(last), "{act}");
         assert_eq!(world.report_count("failed"), 0, "{act}");
@@ -283,10 +283,10 @@ fn revert_works_from_every_step() {
 
 #[test]
 fn revert_before_the_start_abandons_the_grant() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let mut given = grant(5, Some("a"), Some("b"));
-    given.revert = true;
-    world.grant(given);
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let mut change_grant = grant(5, Some("a"), Some("b"));
+    change_grant.revert = true;
+    world.grant(change_grant);
     world.run(secs(5));
     assert_eq!(world.report_names(), ["abandoned"]);
     assert_eq!(world.acts, [""; 0]);
@@ -295,9 +295,9 @@ fn revert_before_the_start_abandons_the_grant() {
 #[test]
 fn partitioned_host_finishes_and_reports_later() {
     for (behaviour, running, last) in
-        [(GOOD, "b", "changed"), (Behaviour { healthy: None, ..GOOD }, "a", "reverted")]
+        [(HEALTHY, "b", "changed"), (Behaviour { healthy: None, ..HEALTHY }, "a", "reverted")]
     {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.set_behaviour("b", behaviour);
         world.change(Some("a"), Some("b"));
         assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
@@ -320,16 +320,16 @@ fn partitioned_host_finishes_and_reports_later() {
 
 #[test]
 fn unresponsive_keeper_does_not_blame_the_release() {
-    let silent = |world: &mut World| world.keeper_is_silent = true;
+    let silent = |world: &mut World| world.keeper_is_unresponsive = true;
     let trouble = |world: &World| world.host.sighting(world.now).trouble.unwrap_or_default();
     // Between changes: the host stays in service, and shows the error in its status.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     silent(&mut world);
     world.run(secs(60));
     assert_eq!(world.report_names(), [""; 0]);
     assert!(trouble(&world).contains("through the keeper of web: no answer"), "{}", trouble(&world));
     // During the soak: the host waits until the keeper responds again.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Soaking));
     silent(&mut world);
@@ -347,14 +347,14 @@ fn unresponsive_keeper_does_not_blame_the_release() {
         "{waits_for}"
     );
     assert!(trouble(&world).contains("no answer"), "{}", trouble(&world));
-    world.keeper_is_silent = false;
+    world.keeper_is_unresponsive = false;
     assert!(
         world.run_until(secs(20), |world| world.report_count("changed") == 1),
         "{:?}",
         world.report_names()
     );
     // Before the first passed probe: the step times out without blaming the release.
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Starting));
     silent(&mut world);

@@ -2,7 +2,7 @@
 
 use super::{
     frozen::{assert_changed, failure_cause, run_to_end},
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -21,28 +21,28 @@ fn outage_causes(world: &World) -> Vec<Cause> {
 
 #[test]
 fn occasional_freezes_do_not_accumulate() {
-    let mut world = serving(HEADLESS, Some("a"));
+    let mut world = serving(PROBE_ONLY, Some("a"));
     // The count is reset between these freezes.
     for _ in 0..9 {
         world.freeze(secs(20), secs(0));
         world.run(secs(3_600));
     }
     world.freeze(secs(20), secs(0));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     assert!(world.run_until(secs(10), |world| world.report_count("out") == 1), "{:?}", world.report_names());
     assert_eq!(outage_causes(&world), [Cause::Surroundings]);
 }
 
 #[test]
 fn repeated_freezes_do_not_blame_the_release() {
-    let mut world = serving(HEADLESS, Some("a"));
+    let mut world = serving(PROBE_ONLY, Some("a"));
     for _ in 0..9 {
         world.freeze(secs(20), secs(0));
         world.run(secs(2));
     }
     // Wait until the grace period has expired.
     world.run(secs(100));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     world.run(secs(100));
     assert_eq!(outage_causes(&world), [Cause::Surroundings], "{:?}", world.report_names());
     // After a long time without a freeze, failures count against the release again.
@@ -52,23 +52,23 @@ fn repeated_freezes_do_not_blame_the_release() {
 
 #[test]
 fn release_is_blamed_after_the_grace_period() {
-    let mut world = serving(HEADLESS, Some("a"));
+    let mut world = serving(PROBE_ONLY, Some("a"));
     world.freeze(secs(600), secs(0));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     world.run(secs(50));
     assert_eq!(outage_causes(&world), [Cause::Surroundings]);
     world.run(secs(20));
     assert_eq!(outage_causes(&world), [Cause::Surroundings, Cause::Release]);
     world.run(secs(600));
     assert_eq!(world.report_names(), ["out", "out"], "once");
-    world.set_behaviour("a", GOOD);
+    world.set_behaviour("a", HEALTHY);
     world.run(secs(10));
     assert_eq!(world.report_names(), ["out", "out", "in"]);
 }
 
 #[test]
 fn exit_after_a_freeze_does_not_blame_the_release() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.freeze(secs(60), secs(0));
     world.run(secs(2));
     world.exit_now();
@@ -79,9 +79,9 @@ fn exit_after_a_freeze_does_not_blame_the_release() {
 
 #[test]
 fn slow_recovery_does_not_blame_the_release() {
-    let mut world = serving(HEADLESS, Some("a"));
+    let mut world = serving(PROBE_ONLY, Some("a"));
     world.freeze(secs(600), secs(0));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     assert!(world.run_until(secs(10), |world| world.report_count("out") == 1), "{:?}", world.report_names());
     let cause = world.reports.iter().find_map(|report| match report {
         Report::Availability { cause, .. } => Some(*cause),
@@ -93,7 +93,7 @@ fn slow_recovery_does_not_blame_the_release() {
 /// Without a probe or a balancer to poll, only the heartbeat detects the freeze.
 #[test]
 fn freeze_is_detected_without_probe_or_balancer() {
-    let mut world = serving(BARE, Some("a"));
+    let mut world = serving(NO_CHECKS, Some("a"));
     world.run(secs(60));
     world.freeze(secs(60), secs(0));
     world.exit_now();
@@ -103,9 +103,9 @@ fn freeze_is_detected_without_probe_or_balancer() {
 
 #[test]
 fn freeze_is_detected_during_the_first_start() {
-    let mut world = serving(BARE, None);
+    let mut world = serving(NO_CHECKS, None);
     world.verify_ms = 20_000;
-    world.set_behaviour("b", Behaviour { exits: Some((secs(12), 7)), ..GOOD });
+    world.set_behaviour("b", Behaviour { exits: Some((secs(12), 7)), ..HEALTHY });
     world.change(None, Some("b"));
     let starts = |world: &World| world.acts == ["start b"];
     assert!(world.run_until(secs(10), starts), "{:?}", world.acts);
@@ -121,14 +121,14 @@ fn freeze_is_detected_during_the_first_start() {
 
 #[test]
 fn idle_host_sets_no_timer() {
-    let mut world = serving(HEADFUL, None);
+    let mut world = serving(WITH_BALANCER, None);
     world.run(secs(60));
     assert_eq!(world.host.deadline(), None);
 }
 
 #[test]
 fn freeze_between_changes_is_not_persisted() {
-    let mut world = serving(BARE, Some("a"));
+    let mut world = serving(NO_CHECKS, Some("a"));
     world.run(secs(60));
     world.freeze(secs(60), secs(0));
     let effects = world.host.handle(Event::DeadlinePassed, world.now);
@@ -143,15 +143,15 @@ fn mid_soak(setup: Setup) -> World {
     let mut world = serving(setup, Some("a"));
     world.assignment.policy.soak = secs(60);
     world.change(Some("a"), Some("b"));
-    let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
-    assert!(world.run_until(secs(60), soaks), "{:?}", world.report_names());
+    let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+    assert!(world.run_until(secs(60), is_soaking), "{:?}", world.report_names());
     world.run(secs(10));
     world
 }
 
 #[test]
 fn paused_soak_survives_a_second_freeze() {
-    let mut world = mid_soak(HEADFUL);
+    let mut world = mid_soak(WITH_BALANCER);
     world.freeze(secs(30), secs(20));
     world.run(secs(5));
     assert!(world.host.wait.frozen.soak_paused_at().is_some(), "the soak is still paused");
@@ -168,7 +168,7 @@ fn paused_soak_survives_a_second_freeze() {
 
 #[test]
 fn restarted_agent_does_not_count_paused_soak_time() {
-    let mut world = mid_soak(HEADFUL);
+    let mut world = mid_soak(WITH_BALANCER);
     world.freeze(secs(30), secs(70));
     world.run(secs(65));
     world.crash();
@@ -180,9 +180,9 @@ fn restarted_agent_does_not_count_paused_soak_time() {
 
 #[test]
 fn failing_probe_after_a_freeze_pauses_the_soak() {
-    let mut world = mid_soak(HEADLESS);
+    let mut world = mid_soak(PROBE_ONLY);
     let healthy_after = world.now.since(world.started) + secs(40);
-    world.set_behaviour("b", Behaviour { healthy: Some(healthy_after), ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: Some(healthy_after), ..HEALTHY });
     world.freeze(secs(30), secs(0));
     let healthy_at = world.now + secs(40);
     run_to_end(&mut world);

@@ -1,7 +1,7 @@
 //! Freezes during a change, of the whole host or of the agent alone.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::fleet::{Cause, MigrationEnd, Report};
@@ -16,7 +16,7 @@ fn frozen(phase: PhaseKind, length: Duration, behaviour: Behaviour) -> World {
 
 /// A change that has just entered `phase`.
 fn run_to(phase: PhaseKind, behaviour: Behaviour) -> World {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", behaviour);
     world.change(Some("a"), Some("b"));
     let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
@@ -54,7 +54,7 @@ fn deadline_during_a_freeze_does_not_fail_the_change() {
     ];
     for phase in phases {
         for length in [1, 10, 59, 61, 400, 3_600] {
-            assert_changed(&frozen(phase, secs(length), GOOD), &format!("{phase:?} for {length} s"));
+            assert_changed(&frozen(phase, secs(length), HEALTHY), &format!("{phase:?} for {length} s"));
         }
     }
 }
@@ -62,7 +62,7 @@ fn deadline_during_a_freeze_does_not_fail_the_change() {
 #[test]
 fn freeze_renews_the_health_deadline() {
     // The service needs 50 s of its 60 s deadline to become healthy, and freezes after 40 s.
-    let slow = Behaviour { healthy: Some(secs(50)), ..GOOD };
+    let slow = Behaviour { healthy: Some(secs(50)), ..HEALTHY };
     for length in [10, 61, 3_600] {
         let mut world = run_to(PhaseKind::Probing, slow);
         world.run(secs(40));
@@ -77,9 +77,9 @@ fn freeze_renews_the_health_deadline() {
 #[test]
 fn balancer_lag_after_a_freeze_is_tolerated() {
     // The freeze comes late in the join deadline of 120 s.
-    let slow = Behaviour { in_service: Some(secs(110)), ..GOOD };
+    let slow = Behaviour { in_service: Some(secs(110)), ..HEALTHY };
     for (phase, behaviour, later) in
-        [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, GOOD, 3), (PhaseKind::Soaking, GOOD, 0)]
+        [(PhaseKind::Joining, slow, 100), (PhaseKind::Soaking, HEALTHY, 3), (PhaseKind::Soaking, HEALTHY, 0)]
     {
         for length in [10, 3_600] {
             for unhealthy_secs in [10, 60, 110] {
@@ -98,7 +98,7 @@ fn balancer_lag_after_a_freeze_is_tolerated() {
 
 #[test]
 fn bad_release_still_fails_after_a_freeze() {
-    let never_healthy = Behaviour { healthy: None, ..GOOD };
+    let never_healthy = Behaviour { healthy: None, ..HEALTHY };
     for length in [1, 61, 3_600] {
         let world = frozen(PhaseKind::Probing, secs(length), never_healthy);
         assert_eq!(world.running(), Some("a"));
@@ -110,7 +110,7 @@ fn bad_release_still_fails_after_a_freeze() {
         );
     }
     for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
-        let mut world = run_to(phase, GOOD);
+        let mut world = run_to(phase, HEALTHY);
         world.freeze(secs(60), secs(3_600));
         assert!(
             world.run_until(secs(150), |world| world.report_count("failed") == 1),
@@ -119,7 +119,7 @@ fn bad_release_still_fails_after_a_freeze() {
         );
         assert_eq!(failure_cause(&world), Cause::Release, "{phase:?}");
     }
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     world.freeze(secs(60), secs(0));
     world.set_behaviour("b", never_healthy);
     assert!(
@@ -131,7 +131,7 @@ fn bad_release_still_fails_after_a_freeze() {
 
 #[test]
 fn soak_resumes_after_every_freeze() {
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     let mut awake = secs(0);
     let mut status = String::new();
     while world.host.ledger().change.is_some() {
@@ -151,7 +151,7 @@ fn soak_resumes_after_every_freeze() {
 #[test]
 fn repeated_freezes_time_out_as_infrastructure_failure() {
     // The host runs for 50 s of every 80 s, so it never reaches the 60 s deadline between two freezes.
-    let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
+    let late = Behaviour { healthy: Some(secs(100_000)), ..HEALTHY };
     let mut world = run_to(PhaseKind::Probing, late);
     for round in 0.. {
         assert!(round < 20, "the wait did not end");
@@ -166,9 +166,9 @@ fn repeated_freezes_time_out_as_infrastructure_failure() {
 #[test]
 fn every_wait_ends_despite_constant_freezes() {
     // The host runs for 1 s of every 11 s, with and without agent restarts.
-    let late = Behaviour { healthy: Some(secs(100_000)), ..GOOD };
-    let never = Behaviour { in_service: Some(secs(100_000)), ..GOOD };
-    let ends = [(PhaseKind::Draining, GOOD), (PhaseKind::Probing, late), (PhaseKind::Joining, never)];
+    let late = Behaviour { healthy: Some(secs(100_000)), ..HEALTHY };
+    let never = Behaviour { in_service: Some(secs(100_000)), ..HEALTHY };
+    let ends = [(PhaseKind::Draining, HEALTHY), (PhaseKind::Probing, late), (PhaseKind::Joining, never)];
     for (phase, b) in ends {
         for restarts in [false, true] {
             let mut world = run_to(phase, b);
@@ -196,7 +196,7 @@ fn every_wait_ends_despite_constant_freezes() {
 #[test]
 fn starved_soak_is_an_infrastructure_failure() {
     // The balancer reports the host as unhealthy whenever it is not frozen.
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     for round in 0.. {
         assert!(round < 100, "the soak did not end: {:?}", world.host.sighting(world.now));
         world.freeze(secs(10), secs(5));
@@ -210,7 +210,7 @@ fn starved_soak_is_an_infrastructure_failure() {
 
 #[test]
 fn frozen_time_does_not_count_as_soak() {
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     let mut awake = secs(0);
     while world.report_count("changed") == 0 {
         assert!(awake < secs(60), "{:?}", world.host.sighting(world.now));
@@ -223,7 +223,7 @@ fn frozen_time_does_not_count_as_soak() {
 
 #[test]
 fn frozen_time_does_not_count_as_settling() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.policy.settle = secs(30);
     world.assign();
     world.change(Some("a"), Some("b"));
@@ -243,10 +243,10 @@ fn frozen_time_does_not_count_as_settling() {
 
 #[test]
 fn exit_in_grace_period_does_not_blame_the_release() {
-    let slow = Behaviour { healthy: Some(secs(50)), ..GOOD };
-    let waits = Behaviour { in_service: Some(secs(100)), ..GOOD };
+    let slow = Behaviour { healthy: Some(secs(50)), ..HEALTHY };
+    let waits = Behaviour { in_service: Some(secs(100)), ..HEALTHY };
     let ended = |world: &World| world.report_count("failed") == 1;
-    for (phase, b) in [(PhaseKind::Probing, slow), (PhaseKind::Joining, waits), (PhaseKind::Soaking, GOOD)] {
+    for (phase, b) in [(PhaseKind::Probing, slow), (PhaseKind::Joining, waits), (PhaseKind::Soaking, HEALTHY)] {
         let mut world = run_to(phase, b);
         world.freeze(secs(30), secs(0));
         world.run(secs(1));
@@ -266,10 +266,10 @@ fn exit_in_grace_period_does_not_blame_the_release() {
 #[test]
 fn grace_period_spans_steps() {
     // The host freezes while joining. The balancer reports it as in service, then as unhealthy.
-    let mut world = run_to(PhaseKind::Joining, GOOD);
+    let mut world = run_to(PhaseKind::Joining, HEALTHY);
     world.freeze(secs(60), secs(0));
-    let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
-    assert!(world.run_until(secs(10), soaks), "{:?}", world.report_names());
+    let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+    assert!(world.run_until(secs(10), is_soaking), "{:?}", world.report_names());
     world.unhealthy_until = world.now + secs(20);
     run_to_end(&mut world);
     assert_changed(&world, "unhealthy in the next step");
@@ -278,17 +278,17 @@ fn grace_period_spans_steps() {
 #[test]
 fn freeze_adjustments_survive_an_agent_restart() {
     // The restarted agent does not count the frozen time as soaked.
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     world.run(secs(2));
     world.freeze(secs(600), secs(0));
     world.run(Duration::from_millis(200));
     world.crash();
-    let began = world.now;
+    let started_at = world.now;
     run_to_end(&mut world);
-    assert!(began + secs(2) <= world.now, "frozen time counted as soak");
+    assert!(started_at + secs(2) <= world.now, "frozen time counted as soak");
     assert_changed(&world, "soaking");
     // The renewed probe deadline survives a restart, although 58 s of 60 s had elapsed before the freeze.
-    let slow = Behaviour { healthy: Some(secs(75)), ..GOOD };
+    let slow = Behaviour { healthy: Some(secs(75)), ..HEALTHY };
     let mut world = run_to(PhaseKind::Probing, slow);
     world.run(secs(58));
     world.freeze(secs(30), secs(0));
@@ -300,7 +300,7 @@ fn freeze_adjustments_survive_an_agent_restart() {
 
 #[test]
 fn freeze_extends_the_migration_deadline() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     world.run(secs(60));
@@ -313,7 +313,7 @@ fn freeze_extends_the_migration_deadline() {
 
 #[test]
 fn repeatedly_frozen_migration_ends_as_unknown() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 7);
     assert!(world.run_until(secs(10), |world| world.report_count("migration started") == 1));
     for round in 0.. {

@@ -1,7 +1,7 @@
 //! The reported health of a service, during and between changes.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::host::{Health, Instance, Probe, Process};
@@ -16,7 +16,7 @@ fn probe(world: &World) -> Probe {
 
 #[test]
 fn health_reports_each_signal_separately() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let seen = health(&world);
     assert_eq!(seen.instances, [Instance { pid: Some(world.pid), restarts: 0, ended: None }]);
     assert_eq!((seen.ready, seen.instances_wanted), (None, None), "readiness is not configured");
@@ -24,7 +24,7 @@ fn health_reports_each_signal_separately() {
     assert!(probe(&world).passed && probe(&world).ago <= secs(2), "{seen:?}");
 
     // The new release is up immediately, healthy after 5 s, and in service 4 s later.
-    let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(4)), ..GOOD };
+    let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(4)), ..HEALTHY };
     world.set_behaviour("b", slow);
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.running() == Some("b");
@@ -42,9 +42,9 @@ fn health_reports_each_signal_separately() {
 
 #[test]
 fn unhealthy_service_reports_out_then_recovers() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let before = world.process.clone();
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     let out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
     assert!(world.run_until(secs(10), out), "the outage was not detected: {:?}", world.host.sighting(world.now));
     assert_eq!(world.process, before, "the process is not restarted");
@@ -52,14 +52,14 @@ fn unhealthy_service_reports_out_then_recovers() {
     assert_eq!(world.report_names(), ["out"]);
     let trouble = world.host.sighting(world.now).trouble.unwrap_or_default();
     assert!(trouble.contains("connection refused"), "{trouble}");
-    world.set_behaviour("a", GOOD);
+    world.set_behaviour("a", HEALTHY);
     assert!(world.run_until(secs(30), |world| !out(world)));
     assert_eq!(world.report_names(), ["out", "in"]);
 }
 
 #[test]
 fn exited_process_reports_its_exit_status() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.exit_now();
     let ended = |world: &World| health(world).up() == 0;
     assert!(world.run_until(secs(1), ended));
@@ -72,7 +72,7 @@ fn exited_process_reports_its_exit_status() {
 
 #[test]
 fn health_includes_readiness_and_all_instances() {
-    let mut world = serving(Setup { notifies_ready: true, instances: 3, ..HEADFUL }, Some("a"));
+    let mut world = serving(Setup { notifies_ready: true, instances: 3, ..WITH_BALANCER }, Some("a"));
     let first = world.process.clone();
     let mut second = world.process.clone();
     if let Process::Running { pid, ready, status, .. } = &mut second {

@@ -20,7 +20,7 @@ fn start_and_end_are_reported() {
         (Exit::Code(3), Some("exit code 3")),
         (Exit::Signal(9), Some("killed by signal 9")),
     ] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.migrate("b", 5);
         world.run(secs(5));
         assert_eq!(
@@ -45,7 +45,7 @@ fn start_and_end_are_reported() {
 
 #[test]
 fn migration_is_stopped_at_its_deadline() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 5);
     world.run(secs(300));
     world.crash();
@@ -63,7 +63,7 @@ fn migration_is_stopped_at_its_deadline() {
 
 #[test]
 fn unknown_exit_is_reported_and_not_retried() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 5);
     world.run(secs(5));
     world.end_migration(Exit::Unknown);
@@ -75,7 +75,7 @@ fn unknown_exit_is_reported_and_not_retried() {
 
 #[test]
 fn started_grant_without_a_record_is_unknown() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 5);
     if let Some(grant) = &mut world.assignment.migrate {
         grant.started = true;
@@ -83,7 +83,7 @@ fn started_grant_without_a_record_is_unknown() {
     world.assign();
     world.run(secs(5));
     // The first assignment may have started the migration above. Here it counts as started, but has no record.
-    let mut lost = serving(HEADFUL, Some("a"));
+    let mut lost = serving(WITH_BALANCER, Some("a"));
     lost.assignment.migrate = world.assignment.migrate.clone();
     lost.migrate("b", 5);
     if let Some(grant) = &mut lost.assignment.migrate {
@@ -96,8 +96,8 @@ fn started_grant_without_a_record_is_unknown() {
 }
 
 #[test]
-fn nothing_is_started_while_another_migration_runs_here() {
-    let mut world = serving(HEADFUL, Some("a"));
+fn migration_waits_for_one_already_running_on_the_host() {
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migration = Some((release("b").id, MigrationRun::Running { fence: fence(3), pid: 9 }));
     world.crash();
     world.migrate("b", 5);
@@ -111,7 +111,7 @@ fn nothing_is_started_while_another_migration_runs_here() {
 
 #[test]
 fn unstaged_migration_ends_as_not_started() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(700));
     assert!(matches!(end(&world), Some(MigrationEnd::NotStarted { .. })), "{:?}", world.reports);
@@ -125,7 +125,7 @@ fn unstaged_migration_ends_as_not_started() {
 
 #[test]
 fn lock_revoked_before_the_start_runs_nothing() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(5));
     world.assignment.migrate = None;
@@ -141,7 +141,7 @@ fn lock_revoked_before_the_start_runs_nothing() {
 #[test]
 fn stale_assignment_does_not_revoke_the_lock() {
     for older in [false, true] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.revision = 149;
         world.migrate("zz", 150);
         world.run(secs(5));
@@ -166,7 +166,7 @@ fn stale_assignment_does_not_revoke_the_lock() {
 
 #[test]
 fn result_is_reported_again_after_a_recovery() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("b", 5);
     world.run(secs(5));
     let lock = world.assignment.migrate.clone();
@@ -184,7 +184,7 @@ fn result_is_reported_again_after_a_recovery() {
 #[test]
 fn record_of_another_grant_gives_an_unknown_result() {
     for (number, named) in [(5, "c"), (4, "b")] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.migrate("b", 5);
         world.run(secs(5));
         world.end_migration(Exit::Code(0));
@@ -201,7 +201,7 @@ fn record_of_another_grant_gives_an_unknown_result() {
 
 #[test]
 fn ledger_keeps_the_last_64_migrated_releases() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(!serde_json::to_string(world.host.ledger()).unwrap().contains("migrated_before"));
     let known = |world: &World| {
         let ledger = world.host.ledger();
@@ -229,7 +229,7 @@ fn ledger_keeps_the_last_64_migrated_releases() {
 #[test]
 fn deadline_applies_without_a_running_service() {
     for crashes in [false, true] {
-        let mut world = serving(HEADFUL, None);
+        let mut world = serving(WITH_BALANCER, None);
         world.assignment.policy.deadlines.migrate = secs(605);
         world.migrate("b", 5);
         world.run(secs(300));
@@ -246,7 +246,7 @@ fn deadline_applies_without_a_running_service() {
 
 #[test]
 fn started_grant_does_not_run_after_late_staging() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrate("zz", 5);
     world.run(secs(5));
     world.staged.insert(release("zz").id);

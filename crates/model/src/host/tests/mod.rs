@@ -50,9 +50,9 @@ const SETUP: Setup = Setup {
     beside: None,
     seed: 7,
 };
-const HEADFUL: Setup = Setup { headful: true, probe: true, ..SETUP };
-const HEADLESS: Setup = Setup { headful: false, probe: true, ..SETUP };
-const BARE: Setup = Setup { headful: false, probe: false, ..SETUP };
+const WITH_BALANCER: Setup = Setup { headful: true, probe: true, ..SETUP };
+const PROBE_ONLY: Setup = Setup { headful: false, probe: true, ..SETUP };
+const NO_CHECKS: Setup = Setup { headful: false, probe: false, ..SETUP };
 
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -117,7 +117,7 @@ fn serving(setup: Setup, serving: Option<&str>) -> World {
         Ledger { serving: serving.map(release), fence: serving.map(|_| fence(1)), ..Ledger::default() };
     let mut world = World::new(setup, ledger, idle_assignment(serving));
     if let Some(id) = serving {
-        world.is_running(id, fence(1));
+        world.set_running(id, fence(1));
     }
     world.boot();
     world.run(secs(2));

@@ -1,7 +1,7 @@
 //! Prestart checks: an obstacle blocks a change before it begins, unless the host is already out of service.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{fleet::Report, host::PrestartResult};
@@ -33,7 +33,7 @@ fn request_staging(world: &mut World, ids: &[&str]) {
 fn obstacle_delays_the_staged_report() {
     let any = (host_obstacle("no environment file"), Some("no environment file"));
     for (outlook, expected_obstacle) in [any, (release_obstacle("b", "no environment file"), None)] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.outlook = outlook;
         request_staging(&mut world, &["b"]);
         world.run(secs(60));
@@ -58,7 +58,7 @@ fn obstacle_delays_the_staged_report() {
 
 #[test]
 fn obstacle_blocks_only_its_release() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.outlook = release_obstacle("b", "no interpreter");
     request_staging(&mut world, &["b", "c"]);
     world.run(secs(20));
@@ -79,7 +79,7 @@ fn obstacle_after_staging_abandons_the_change() {
         (release_obstacle("a", "no interpreter"), back),
     ];
     for (outlook, why) in cases {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         request_staging(&mut world, &["b", "a"]);
         world.run(secs(5));
         world.clear_history();
@@ -103,14 +103,14 @@ fn rollback_proceeds_unless_its_target_cannot_start() {
         for (outlook, is_taken) in
             [(release_obstacle("b", "no interpreter"), true), (host_obstacle("no environment file"), false)]
         {
-            let mut world = serving(HEADFUL, Some("b"));
+            let mut world = serving(WITH_BALANCER, Some("b"));
             request_staging(&mut world, &["a"]);
             world.run(secs(5));
             world.clear_history();
             world.outlook = outlook;
-            let mut given = grant(5, Some("b"), Some("a"));
-            change(&mut given);
-            world.grant(given);
+            let mut change_grant = grant(5, Some("b"), Some("a"));
+            change(&mut change_grant);
+            world.grant(change_grant);
             world.run(secs(120));
             assert_eq!(world.report_count("changed") == 1, is_taken, "{:?}", world.report_names());
             assert_eq!(world.acts.is_empty(), !is_taken, "the host acts only if the target can start");
@@ -120,15 +120,15 @@ fn rollback_proceeds_unless_its_target_cannot_start() {
 
 #[test]
 fn unavailable_or_rebooted_host_ignores_obstacles() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.outlook = host_obstacle("no environment file");
     world.reboot();
     world.run(secs(60));
     assert!(world.acts.contains(&"start a".to_owned()), "{:?}", world.acts);
     assert_eq!(world.host.sighting(world.now).availability, Availability::In);
 
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     world.run(secs(60));
     assert_eq!(world.host.sighting(world.now).availability, Availability::Out);
     world.outlook = host_obstacle("no environment file");
@@ -139,7 +139,7 @@ fn unavailable_or_rebooted_host_ignores_obstacles() {
 
 #[test]
 fn slow_check_delays_the_start_request() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     request_staging(&mut world, &["b", "a"]);
     world.run(secs(5));
     world.clear_history();

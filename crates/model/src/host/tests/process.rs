@@ -19,7 +19,7 @@ pub(super) struct Behaviour {
     pub(super) in_service: Option<Duration>,
 }
 
-pub(super) const GOOD: Behaviour = Behaviour {
+pub(super) const HEALTHY: Behaviour = Behaviour {
     exits: None,
     healthy: Some(Duration::from_millis(300)),
     in_service: Some(Duration::from_secs(1)),
@@ -31,7 +31,7 @@ pub(super) fn running(release: ReleaseId, fence: Fence, pid: u32, restarts: u32)
 }
 
 impl World {
-    pub(super) fn is_running(&mut self, id: &str, under: Fence) {
+    pub(super) fn set_running(&mut self, id: &str, under: Fence) {
         self.pid += 1;
         self.process = running(id.parse().unwrap(), under, self.pid, 0);
         self.keep = true;
@@ -58,7 +58,7 @@ impl World {
         self.unhealthy_until = self.now + unhealthy_for;
     }
 
-    pub(super) fn process_exits(&mut self, of: u32) {
+    pub(super) fn exit_process(&mut self, of: u32) {
         if let Process::Running { release, fence, pid, restarts, .. } = self.process.clone()
             && pid == of
         {
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    pub(super) fn process_restarts(&mut self, of: u32) {
+    pub(super) fn restart_process(&mut self, of: u32) {
         if let Process::Exited { release, fence, restarts, .. } = self.process.clone()
             && of == self.pid
             && self.keep
@@ -109,7 +109,7 @@ impl World {
     pub(super) fn notify(&mut self) {
         self.change += 1;
         let observed = self.observed();
-        self.later(1, Event::ProcessChanged(observed));
+        self.send_after(1, Event::ProcessChanged(observed));
     }
 
     pub(super) fn observed(&self) -> Observation {
@@ -124,7 +124,7 @@ impl World {
     }
 
     pub(super) fn behaviour(&self, release: &ReleaseId) -> Behaviour {
-        self.behaviours.get(release.as_str()).copied().unwrap_or(GOOD)
+        self.behaviours.get(release.as_str()).copied().unwrap_or(HEALTHY)
     }
 
     pub(super) fn running(&self) -> Option<&str> {
@@ -144,7 +144,7 @@ impl World {
     }
 
     pub(super) fn probe(&self) -> Result<(), ProbeError> {
-        match self.keeper_is_silent {
+        match self.keeper_is_unresponsive {
             true => Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned())),
             false if self.is_healthy() => Ok(()),
             false => Err(ProbeError::Service("connection refused".to_owned())),

@@ -1,8 +1,8 @@
 //! Seeded random faults: bad releases, crashes, reboots, balancer outages and network partitions.
-//! The fakes assert P4 at every stop and join.
+//! The fakes assert promise P4 (order) at every stop and join.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 
@@ -17,10 +17,10 @@ impl Rng {
 
     fn behaviour(&mut self) -> Behaviour {
         match self.below(5) {
-            0 => Behaviour { healthy: None, ..GOOD },
-            1 => Behaviour { in_service: None, ..GOOD },
-            2 => Behaviour { exits: Some((Duration::from_millis(self.below(9_000)), 1)), ..GOOD },
-            _ => GOOD,
+            0 => Behaviour { healthy: None, ..HEALTHY },
+            1 => Behaviour { in_service: None, ..HEALTHY },
+            2 => Behaviour { exits: Some((Duration::from_millis(self.below(9_000)), 1)), ..HEALTHY },
+            _ => HEALTHY,
         }
     }
 }
@@ -34,10 +34,10 @@ fn inject_fault(world: &mut World, rng: &mut Rng) {
         4 => world.exit_now(),
         5 => world.drain = secs(rng.below(30)),
         6 => {
-            let given = world.assignment.change.clone();
-            if let Some(mut given) = given.filter(|given| given.phase < PhaseKind::Reverting) {
-                given.revert = true;
-                world.grant(given);
+            let change_grant = world.assignment.change.clone();
+            if let Some(mut change_grant) = change_grant.filter(|change_grant| change_grant.phase < PhaseKind::Reverting) {
+                change_grant.revert = true;
+                world.grant(change_grant);
             }
         }
         _ => world.crash_at = Some(world.effects + usize::try_from(rng.below(30)).unwrap()),
@@ -47,7 +47,7 @@ fn inject_fault(world: &mut World, rng: &mut Rng) {
 
 fn run_seed(seed: u64) {
     let mut rng = Rng(seed);
-    let setup = [HEADFUL, HEADFUL, HEADLESS][usize::try_from(rng.below(3)).unwrap()];
+    let setup = [WITH_BALANCER, WITH_BALANCER, PROBE_ONLY][usize::try_from(rng.below(3)).unwrap()];
     let mut world = serving(setup, Some("a"));
     for round in 0..4 {
         let to = ["a", "b", "c"][usize::try_from(rng.below(3)).unwrap()];
@@ -65,15 +65,15 @@ fn run_seed(seed: u64) {
         world.api_down_until = world.now;
         world.run(secs(600));
         for id in ["a", "b", "c"] {
-            world.set_behaviour(id, GOOD);
+            world.set_behaviour(id, HEALTHY);
         }
         world.exit_now();
         world.crash();
-        let settled = world.run_until(secs(900), |world| {
+        let is_settled = world.run_until(secs(900), |world| {
             world.assignment.change.is_none() && world.host.ledger().change.is_none()
         });
         let what = format!("seed {seed}, round {round}: {:?}", world.host.sighting(world.now));
-        assert!(settled, "never settled; {what}");
+        assert!(is_settled, "never settled; {what}");
         world.run(secs(120));
         let serving = world.host.ledger().serving.clone();
         assert_eq!(world.running(), serving.as_ref().map(|release| release.id.as_str()), "{what}");

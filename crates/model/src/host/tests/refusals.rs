@@ -1,7 +1,7 @@
 //! Supervisor errors: which are retried, which fail the step, and which count against the release.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     host::{Denied, FaultKind, ObservedFault, Process},
 };
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
@@ -37,14 +37,14 @@ fn trouble(world: &World) -> String {
 
 #[test]
 fn transient_keeper_errors_are_retried() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.injected_errors = vec![
         ("stop", fault(FaultKind::Transient)),
         ("stop", fault(FaultKind::Throttled)),
         ("start", fault(FaultKind::Transient)),
         ("start", fault(FaultKind::Throttled)),
     ];
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.reports);
 }
 
@@ -58,7 +58,7 @@ fn only_exec_errors_blame_the_release() {
         (occupied, Cause::Surroundings, "start: z runs"),
         (exec, Cause::Release, "no interpreter"),
     ] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("start", denied)];
         world.change(Some("a"), Some("b"));
         let failed = |world: &World| failure(world).is_some();
@@ -66,14 +66,14 @@ fn only_exec_errors_blame_the_release() {
         let failure = failure(&world).unwrap();
         assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, cause));
         assert_eq!(failure.reason, reason);
-        assert!(world.run_until(secs(60), settled));
+        assert!(world.run_until(secs(60), is_settled));
         assert_eq!(world.running(), Some("a"));
     }
 }
 
 #[test]
 fn vanished_process_does_not_blame_the_release() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 1_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
@@ -87,18 +87,18 @@ fn vanished_process_does_not_blame_the_release() {
 
 #[test]
 fn failed_release_is_not_kept_running() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(300), |world| failure(world).is_some()));
-    world.supervisor_is_gone = true;
+    world.supervisor_is_down = true;
     assert!(world.run_until(secs(600), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
     assert_eq!((world.running(), world.keep), (Some("b"), false));
 
     // The same case, with the old release barred.
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
     assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(1));
@@ -107,8 +107,8 @@ fn failed_release_is_not_kept_running() {
 
 #[test]
 fn keeper_restarts_a_crashing_old_release() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let exits = Behaviour { exits: Some((Duration::from_millis(5), 1)), healthy: None, ..GOOD };
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let exits = Behaviour { exits: Some((Duration::from_millis(5), 1)), healthy: None, ..HEALTHY };
     world.behaviours = [("a".into(), exits), ("b".into(), exits)].into();
     world.verify_ms = 30;
     world.change(Some("a"), Some("b"));
@@ -126,7 +126,7 @@ fn keeper_restarts_a_crashing_old_release() {
 #[test]
 fn failed_migrate_call_is_retried() {
     for denied in [fault(FaultKind::Transient), Denied::Occupied { text: "ask the keeper: no".to_owned() }] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
         assert!(world.run_until(secs(2), |world| trouble(world).starts_with("ask the keeper: no; retrying")));
@@ -141,7 +141,7 @@ fn failed_migrate_call_is_retried() {
 
 #[test]
 fn unrecorded_migrate_call_is_retried() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.migrations_forgotten = 1;
     world.migrate("b", 5);
     let expected_text = "the supervisor has no record of the migration yet; retrying";
@@ -158,7 +158,7 @@ fn permanent_migrate_errors_are_not_retried() {
         (Denied::Stale { newest: fence(9) }, MigrationEnd::NotStarted { reason: stale }),
         (Denied::Exec { text: "no shell".into() }, MigrationEnd::Failed { reason: "no shell".into() }),
     ] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
         world.run(secs(2));
@@ -175,7 +175,7 @@ fn failed_migration_stop_is_retried() {
         Denied::Stale { newest: fence(9) },
         Denied::Occupied { text: "busy".to_owned() },
     ] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.injected_errors = vec![("stop migration", denied)];
         world.migrate("b", 5);
         world.run(secs(610));

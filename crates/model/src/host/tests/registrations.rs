@@ -2,18 +2,18 @@
 
 use super::{
     balancer::Registration,
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{Timestamp, host::FaultKind};
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
 /// A change from a to b in which `act` has just been done.
 fn run_to(act: &str, b: Behaviour) -> World {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", b);
     world.change(Some("a"), Some("b"));
     let done = |world: &World| world.acts.last().is_some_and(|last| last == act);
@@ -23,62 +23,62 @@ fn run_to(act: &str, b: Behaviour) -> World {
 
 #[test]
 fn undone_leave_or_join_is_repeated() {
-    let mut world = run_to("leave", GOOD);
+    let mut world = run_to("leave", HEALTHY);
     world.registration = Registration::Joined(Timestamp(0));
     assert!(!world.run_until(secs(8), |world| world.acts != ["leave"]), "repeated too early");
-    assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(60), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.acts, ["leave", "leave", "stop", "start b", "join"]);
 
     for registration in [Registration::Absent, Registration::Left(Timestamp(1_000_000))] {
-        let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..GOOD });
+        let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..HEALTHY });
         world.registration = registration;
         world.drain = secs(3_600);
-        assert!(world.run_until(secs(60), settled), "{registration:?}: {:?}", world.host.sighting(world.now));
+        assert!(world.run_until(secs(60), is_settled), "{registration:?}: {:?}", world.host.sighting(world.now));
         assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
     }
 }
 
 #[test]
 fn slow_leave_or_join_is_not_repeated() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(60);
-    world.set_behaviour("b", Behaviour { in_service: Some(secs(60)), ..GOOD });
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(300), settled));
+    world.set_behaviour("b", Behaviour { in_service: Some(secs(60)), ..HEALTHY });
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(300), is_settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 }
 
 #[test]
 fn api_outage_extends_join_but_not_drain_deadline() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let began = world.now;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let started_at = world.now;
     let limit = world.assignment.policy.deadlines.drain;
     world.drain = secs(3_600);
-    world.api_down_until = began + secs(200);
+    world.api_down_until = started_at + secs(200);
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(900), |world| world.report_count("draining > aborting") == 1));
-    let took = world.now.since(began);
+    let took = world.now.since(started_at);
     assert!(took < limit + secs(20), "it drained for {took:?}");
 
     // The target needs 100 s of its 120 s deadline. Registration fails for the first 100 s, during which the agent crashes.
-    let mut world = run_to("start b", Behaviour { in_service: Some(secs(100)), ..GOOD });
+    let mut world = run_to("start b", Behaviour { in_service: Some(secs(100)), ..HEALTHY });
     world.api_down_until = world.now + secs(100);
     world.run(secs(90));
     world.crash();
-    assert!(world.run_until(secs(300), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(300), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.report_names());
 }
 
 #[test]
 fn agent_crash_during_rejoin_keeps_the_old_process() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let before = world.process.clone();
     world.drain = secs(3_600);
-    world.set_behaviour("a", Behaviour { in_service: Some(secs(30)), ..GOOD });
+    world.set_behaviour("a", Behaviour { in_service: Some(secs(30)), ..HEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(600), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
     world.run(secs(5));
     world.crash();
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
     assert!(world.acts.iter().all(|act| act == "leave" || act == "join"), "{:?}", world.acts);
     assert_eq!(world.process, before);
@@ -87,19 +87,19 @@ fn agent_crash_during_rejoin_keeps_the_old_process() {
 /// A soak fails only after several failed checks, which are spread over time.
 #[test]
 fn brief_unhealthiness_does_not_fail_a_soak() {
-    let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+    let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     for (by_probe, tenth) in [true, false].into_iter().flat_map(|by| (0..60).map(move |at| (by, at))) {
-        let mut world = run_to("join", GOOD);
-        assert!(world.run_until(secs(60), soaks));
+        let mut world = run_to("join", HEALTHY);
+        assert!(world.run_until(secs(60), is_soaking));
         world.run(Duration::from_millis(100 * tenth));
         if by_probe {
-            world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+            world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
             world.run(Duration::from_millis(900));
-            world.set_behaviour("b", GOOD);
+            world.set_behaviour("b", HEALTHY);
         } else {
             world.unhealthy_until = world.now + Duration::from_millis(1_800);
         }
-        assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
+        assert!(world.run_until(secs(60), is_settled), "{:?}", world.host.sighting(world.now));
         assert_eq!(
             (world.report_count("failed"), world.running()),
             (0, Some("b")),
@@ -115,26 +115,26 @@ fn success_just_before_a_deadline_is_detected() {
     let deadlines = Policy::default().deadlines;
     for ms in (100..2_000).step_by(190) {
         let before = Duration::from_millis(ms);
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.drain = deadlines.drain - before;
-        world.set_behaviour("b", Behaviour { in_service: Some(deadlines.join - before), ..GOOD });
-        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
+        world.set_behaviour("b", Behaviour { in_service: Some(deadlines.join - before), ..HEALTHY });
+        assert!(world.change(Some("a"), Some("b")).run_until(secs(900), is_settled));
         assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{ms} ms before");
     }
 }
 
 #[test]
 fn absent_target_stops_despite_a_failing_leave() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.leave_fault = Some(FaultKind::Throttled);
     world.registration = Registration::Absent;
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     assert_eq!(world.acts, ["stop", "start b", "join"]);
 }
 
 #[test]
 fn exited_process_skips_the_drain() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.drain = secs(300);
     world.keep = false;
     world.change(Some("a"), Some("b"));
@@ -145,27 +145,27 @@ fn exited_process_skips_the_drain() {
 
 #[test]
 fn revert_without_fallback_works_only_before_stop() {
-    let asked = |world: &mut World| {
-        let given = world.assignment.change.clone().unwrap();
-        world.grant(ChangeGrant { revert: true, ..given });
+    let request_revert = |world: &mut World| {
+        let change_grant = world.assignment.change.clone().unwrap();
+        world.grant(ChangeGrant { revert: true, ..change_grant });
     };
-    let may_not_run = || ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
-    let mut world = serving(HEADFUL, Some("a"));
-    world.grant(may_not_run());
+    let without_fallback = || ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.grant(without_fallback());
     assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
-    asked(&mut world);
-    assert!(world.run_until(secs(60), settled));
+    request_revert(&mut world);
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!((world.acts.clone(), world.running()), (vec!["leave".into(), "join".into()], Some("a")));
 
-    let mut world = serving(HEADFUL, Some("a"));
-    world.supervisor_is_gone = true;
-    world.grant(may_not_run());
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.supervisor_is_down = true;
+    world.grant(without_fallback());
     let stops = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Stopping;
     assert!(world.run_until(secs(30), stops));
-    asked(&mut world);
+    request_revert(&mut world);
     world.run(secs(1));
-    world.supervisor_is_gone = false;
-    assert!(world.run_until(secs(60), settled));
+    world.supervisor_is_down = false;
+    assert!(world.run_until(secs(60), is_settled));
     assert_eq!(world.running(), Some("b"), "{:?}", world.report_names());
     assert!(!world.logs.iter().any(|log| log.contains("out of turn")), "{:?}", world.logs);
 }

@@ -2,29 +2,29 @@
 
 use super::*;
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
 #[test]
 fn change_waits_for_the_store_listing() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.store_is_gone = true;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.store_is_down = true;
     world.crash();
     world.change(Some("a"), Some("b")).run(secs(60));
     assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
-    world.store_is_gone = false;
-    assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
+    world.store_is_down = false;
+    assert!(world.run_until(secs(120), is_settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
 }
 
 #[test]
 fn revert_during_the_start_request_abandons() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.fleet_latency = secs(1);
     world.change(Some("a"), Some("b")).run(Duration::from_millis(500));
-    let given = world.assignment.change.clone().unwrap();
-    world.grant(ChangeGrant { revert: true, ..given });
+    let change_grant = world.assignment.change.clone().unwrap();
+    world.grant(ChangeGrant { revert: true, ..change_grant });
     assert!(
         world.run_until(secs(10), |world| world.report_count("abandoned") == 1),
         "{:?}",
@@ -35,7 +35,7 @@ fn revert_during_the_start_request_abandons() {
 
 #[test]
 fn lost_change_is_abandoned_unless_in_service() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.registration = super::balancer::Registration::Absent;
     world.assignment.change =
         Some(ChangeGrant { phase: PhaseKind::Soaking, ..grant(1, Some("z"), Some("a")) });
@@ -49,7 +49,7 @@ fn lost_change_is_abandoned_unless_in_service() {
 
     let ledger = Ledger { fence: Some(fence(5)), ..Ledger::default() };
     let change = Some(ChangeGrant { phase: PhaseKind::Soaking, ..grant(5, None, Some("b")) });
-    let mut world = World::new(HEADFUL, ledger, ServiceAssignment { change, ..idle_assignment(None) });
+    let mut world = World::new(WITH_BALANCER, ledger, ServiceAssignment { change, ..idle_assignment(None) });
     world.boot();
     assert!(
         world.run_until(secs(10), |world| world.report_count("abandoned") == 1),
@@ -60,9 +60,9 @@ fn lost_change_is_abandoned_unless_in_service() {
 
 #[test]
 fn report_ids_increase() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.stage = vec![release("b"), release("c"), release("x")];
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     world.run(secs(10));
     assert!(
         world.proposed.len() > 9 && world.proposed.is_sorted_by(|one, next| one < next),
@@ -73,7 +73,7 @@ fn report_ids_increase() {
 
 #[test]
 fn staging_errors_are_deduplicated_and_back_off() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.stage_faults = 4;
     world.assignment.stage = vec![release("x")];
     world.assign();
@@ -84,7 +84,7 @@ fn staging_errors_are_deduplicated_and_back_off() {
     );
     assert_eq!(world.report_count("not staged x"), 2, "{:?}", world.reports);
 
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.stage_faults = 1_000;
     world.assignment.stage = vec![release("x")];
     world.assign();
@@ -94,11 +94,11 @@ fn staging_errors_are_deduplicated_and_back_off() {
 
 #[test]
 fn process_is_kept_running_after_every_change() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.keep = world.staged.clone();
     for (revision, from, to) in [(5, "a", "b"), (6, "b", "c")] {
         world.grant(grant(revision, Some(from), Some(to)));
-        assert!(world.run_until(secs(60), settled));
+        assert!(world.run_until(secs(60), is_settled));
         world.run(secs(1));
         world.exit_now();
         world.run(secs(3));
@@ -108,7 +108,7 @@ fn process_is_kept_running_after_every_change() {
 
 #[test]
 fn runs_is_not_reported_during_a_change() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
     world.assignment.change = None;

@@ -8,7 +8,7 @@ use crate::{
 
 /// A host without a running process that has received the list of staged releases.
 fn host_with_staged(staged: &[&str]) -> Host {
-    let mut host = Host::new(BARE, Ledger::default());
+    let mut host = Host::new(NO_CHECKS, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
     let observed =
@@ -103,22 +103,22 @@ fn new_signature_skips_the_backoff() {
         host::{FaultKind, ObservedFault},
         signature::Signature,
     };
-    let signed = |host: &mut Host, count| {
+    let assign_signatures = |host: &mut Host, count| {
         let signature = Signature { content: "x".into(), armored: "".into() };
         let signatures = [(release("x").id, vec![signature; count])].into();
         let assignment =
             Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..idle_assignment(None) });
         staging(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
     };
-    let fails = |host: &mut Host, ticket| {
+    let fail_staging = |host: &mut Host, ticket| {
         let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });
         staging(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };
     let host = &mut host_with_staged(&[]);
-    let first = signed(host, 1).unwrap();
-    assert_eq!((fails(host, first), signed(host, 1)), (None, None));
-    let second = signed(host, 2).unwrap();
-    assert_eq!(signed(host, 3), None);
-    let third = fails(host, second).unwrap();
-    assert_eq!(fails(host, third), None);
+    let first = assign_signatures(host, 1).unwrap();
+    assert_eq!((fail_staging(host, first), assign_signatures(host, 1)), (None, None));
+    let second = assign_signatures(host, 2).unwrap();
+    assert_eq!(assign_signatures(host, 3), None);
+    let third = fail_staging(host, second).unwrap();
+    assert_eq!(fail_staging(host, third), None);
 }

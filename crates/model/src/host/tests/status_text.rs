@@ -1,7 +1,7 @@
 //! The `waits_for` and `trouble` texts of the status report.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 
@@ -20,17 +20,17 @@ fn waits_for(world: &World) -> String {
 
 #[test]
 fn failing_and_unrunnable_probes_differ_in_status() {
-    let mut world = run_to(HEADLESS, PhaseKind::Probing, Behaviour { healthy: Some(secs(50)), ..GOOD });
+    let mut world = run_to(PROBE_ONLY, PhaseKind::Probing, Behaviour { healthy: Some(secs(50)), ..HEALTHY });
     world.run(secs(10));
     assert_eq!(waits_for(&world), "the probe to pass, up to 50s left");
-    world.keeper_is_silent = true;
+    world.keeper_is_unresponsive = true;
     world.run(secs(5));
     assert!(waits_for(&world).starts_with("the probe to become runnable, up to "), "{}", waits_for(&world));
 }
 
 #[test]
 fn paused_soak_waits_for_the_balancer() {
-    let mut world = run_to(HEADFUL, PhaseKind::Soaking, GOOD);
+    let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking, HEALTHY);
     world.run(secs(1));
     world.unhealthy_until = world.now + Duration::from_millis(1_500);
     world.run(Duration::from_millis(1_200));
@@ -40,20 +40,20 @@ fn paused_soak_waits_for_the_balancer() {
 
 #[test]
 fn elapsed_soak_waits_for_the_probe() {
-    let mut world = run_to(HEADLESS, PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PROBE_ONLY, PhaseKind::Soaking, HEALTHY);
     // The next probe is due shortly after the end of the soak.
     world.run(Duration::from_millis(3_900));
-    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: None, ..HEALTHY });
     assert!(world.run_until(secs(2), |world| world.host.has_soaked(world.now)), "{}", waits_for(&world));
     assert_eq!(waits_for(&world), "the probe to pass");
 }
 
 #[test]
 fn trouble_is_set_for_outages_but_not_idle_hosts() {
-    let mut world = serving(HEADFUL, None);
+    let mut world = serving(WITH_BALANCER, None);
     world.run(secs(30));
     assert_eq!(world.host.sighting(world.now).trouble, None);
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.unhealthy_until = world.now + secs(100);
     assert!(world.run_until(secs(30), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
     let trouble = world.host.sighting(world.now).trouble;

@@ -2,7 +2,7 @@
 
 use super::{
     balancer::Registration,
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
 
 #[test]
 fn restarted_agent_finds_the_process_again() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let pid = world.host.sighting(world.now).pid;
     world.crash();
     world.run(secs(30));
@@ -24,7 +24,7 @@ fn restarted_agent_finds_the_process_again() {
 
 #[test]
 fn reboot_restores_service_without_the_fleet() {
-    for setup in [HEADFUL, HEADLESS, BARE] {
+    for setup in [WITH_BALANCER, PROBE_ONLY, NO_CHECKS] {
         let mut world = serving(setup, Some("a"));
         world.partitioned = true;
         world.reboot();
@@ -39,7 +39,7 @@ fn reboot_restores_service_without_the_fleet() {
 
 #[test]
 fn reboot_restores_service_without_the_balancer() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.api_down_until = world.now + secs(300);
     world.reboot();
     world.run(secs(5));
@@ -50,7 +50,7 @@ fn reboot_restores_service_without_the_balancer() {
 
 #[test]
 fn return_to_service_survives_an_agent_crash() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.registration = Registration::Absent;
     world.reboot();
     assert!(world.run_until(secs(10), |world| world.acts == ["start a"]));
@@ -62,7 +62,7 @@ fn return_to_service_survives_an_agent_crash() {
 
 #[test]
 fn exit_and_recovery_are_reported() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
     world.exit_now();
     world.run(secs(20));
@@ -76,7 +76,7 @@ fn exit_and_recovery_are_reported() {
 
 #[test]
 fn flapping_reports_coalesce_during_a_partition() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.partitioned = true;
     for _ in 0..20 {
         world.exit_now();
@@ -88,20 +88,20 @@ fn flapping_reports_coalesce_during_a_partition() {
 
 #[test]
 fn three_failed_probes_put_a_host_out() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
-    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     world.run(secs(20));
     assert_eq!(world.report_names(), ["out"]);
-    world.set_behaviour("a", GOOD);
+    world.set_behaviour("a", HEALTHY);
     world.run(secs(20));
     assert_eq!(world.report_names(), ["out", "in"]);
 }
 
 #[test]
 fn slow_restart_after_a_freeze_is_not_blamed() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("a", Behaviour { healthy: Some(secs(100)), ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("a", Behaviour { healthy: Some(secs(100)), ..HEALTHY });
     world.freeze(secs(30), secs(0));
     // The process did not survive the freeze, and its replacement becomes healthy only after the grace period.
     world.process = Process::Stopped;
@@ -120,7 +120,7 @@ fn slow_restart_after_a_freeze_is_not_blamed() {
 #[test]
 fn probe_of_the_previous_process_is_ignored() {
     for after in (0..6_000).step_by(100) {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.probe_ms = 250;
         world.run(Duration::from_millis(after));
         world.process = Process::Stopped;
@@ -134,7 +134,7 @@ fn probe_of_the_previous_process_is_ignored() {
 
 #[test]
 fn external_deregistration_is_reported_not_undone() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
     world.registration = Registration::Absent;
     world.run(secs(60));
@@ -147,23 +147,23 @@ fn external_deregistration_is_reported_not_undone() {
 #[test]
 fn cached_health_does_not_delay_detection() {
     for delay in (0..10_000).step_by(500) {
-        let mut world = serving(HEADFUL, Some("a"));
-        let reads = world.standing_read;
+        let mut world = serving(WITH_BALANCER, Some("a"));
+        let reads = world.health_queries;
         world.run(Duration::from_millis(delay));
-        world.cached_standing = Some((world.now, TargetHealth::InService));
+        world.cached_health = Some((world.now, TargetHealth::InService));
         world.registration = Registration::Absent;
         let detected = world.run_until(secs(13), |world| world.report_names() == ["out"]);
         assert!(detected, "cached after {delay} ms");
-        assert!(world.standing_read <= reads + 3, "cached after {delay} ms");
+        assert!(world.health_queries <= reads + 3, "cached after {delay} ms");
     }
 }
 
 #[test]
 fn cached_bad_reading_counts_once() {
     for delay in (0..10_000).step_by(500) {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.run(Duration::from_millis(delay));
-        world.cached_standing = Some((world.now, TargetHealth::Initial));
+        world.cached_health = Some((world.now, TargetHealth::Initial));
         world.run(secs(30));
         assert_eq!(world.report_names(), [""; 0], "cached after {delay} ms");
     }
@@ -171,9 +171,9 @@ fn cached_bad_reading_counts_once() {
 
 #[test]
 fn changing_host_bypasses_the_health_cache() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     // A cached response that never expires.
-    world.cached_standing = Some((Timestamp(u64::MAX), TargetHealth::Absent));
+    world.cached_health = Some((Timestamp(u64::MAX), TargetHealth::Absent));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(120), |world| world.report_count("changed") == 1));
     world.run(secs(5));
@@ -182,7 +182,7 @@ fn changing_host_bypasses_the_health_cache() {
 
 #[test]
 fn host_corrects_the_fleets_view() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
     world.assignment.availability = Availability::Unknown;
     world.assign();
@@ -197,11 +197,11 @@ fn host_corrects_the_fleets_view() {
 
 #[test]
 fn older_assignment_is_dropped() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let mut older = world.assignment.clone();
     older.change = Some(grant(5, Some("a"), Some("b")));
     let revision = Revision(world.revision - 1);
-    world.later(1, Event::Assigned { revision, assignment: Box::new(older) });
+    world.send_after(1, Event::Assigned { revision, assignment: Box::new(older) });
     world.run(secs(5));
     assert_eq!(world.report_names(), [""; 0]);
     assert!(world.logs.iter().any(|log| log.contains("outdated assignment")), "{:?}", world.logs);
@@ -209,7 +209,7 @@ fn older_assignment_is_dropped() {
 
 #[test]
 fn used_grant_is_ignored() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.grant(grant(1, Some("a"), Some("b")));
     world.run(secs(20));
     assert_eq!(world.acts, [""; 0]);
@@ -217,7 +217,7 @@ fn used_grant_is_ignored() {
 
 #[test]
 fn stale_observation_is_dropped() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.exit_now();
     world.run(secs(5));
     world.clear_history();
@@ -229,14 +229,14 @@ fn stale_observation_is_dropped() {
         beside: None,
         instances: vec![],
     };
-    world.later(1, Event::ProcessChanged(old));
+    world.send_after(1, Event::ProcessChanged(old));
     world.run(secs(5));
     assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
 }
 
 #[test]
 fn releases_are_staged_in_turn_and_retried() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.stage_faults = 2;
     world.assignment.stage = vec![release("x"), release("y")];
     world.assign();
@@ -248,7 +248,7 @@ fn releases_are_staged_in_turn_and_retried() {
 
 #[test]
 fn staged_release_is_reported_without_a_fetch() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.stage = vec![release("c")];
     world.assign();
     world.run(secs(5));
@@ -257,7 +257,7 @@ fn staged_release_is_reported_without_a_fetch() {
 
 #[test]
 fn release_wanted_again_is_reported_at_once() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     for _ in 0..2 {
         world.assignment.stage = vec![release("c")];
         world.assignment.staged.clear();
@@ -274,7 +274,7 @@ fn release_wanted_again_is_reported_at_once() {
 #[test]
 fn change_result_is_resent_after_a_recovery() {
     for (number, to, expected) in [(1, "a", "changed"), (1, "b", "abandoned"), (0, "b", "abandoned")] {
-        let mut world = serving(HEADFUL, Some("a"));
+        let mut world = serving(WITH_BALANCER, Some("a"));
         world.grant(ChangeGrant { phase: PhaseKind::Soaking, ..grant(number, Some("z"), Some(to)) });
         world.run(secs(8));
         assert_eq!(
@@ -288,7 +288,7 @@ fn change_result_is_resent_after_a_recovery() {
 
 #[test]
 fn change_result_is_reported_once() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.grant(grant(5, Some("a"), Some("b")));
     world.run(secs(120));
     let ends = world.report_names().iter().filter(|name| *name == "changed").count();
@@ -297,7 +297,7 @@ fn change_result_is_reported_once() {
 
 #[test]
 fn lost_release_is_reported_and_refetched() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.staged = ["b".parse().unwrap()].into();
     world.staged.remove(&release("b").id);
     world.assignment.stage = vec![release("b")];
@@ -312,7 +312,7 @@ fn lost_release_is_reported_and_refetched() {
 
 #[test]
 fn grant_for_a_lost_release_is_abandoned() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.stage = vec![release("b")];
     world.assignment.staged = ["b".parse().unwrap()].into();
     world.assign();

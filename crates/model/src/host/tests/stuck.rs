@@ -1,7 +1,7 @@
 //! Hosts whose rollback failed. They wait only for an operator, or for the old release to recover.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::host::{Denied, FaultKind, ObservedFault, Phase, Process};
@@ -20,7 +20,7 @@ fn stuck_with_errors(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     world.set_behaviour("a", a);
     world.set_behaviour(
         "b",
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD },
+        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..HEALTHY },
     );
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.acts.iter().any(|act| act == "start b");
@@ -62,13 +62,13 @@ fn assert_reverts(world: &mut World, case: &str) {
 
 #[test]
 fn stuck_host_waits_for_health_without_a_deadline() {
-    let late = Behaviour { in_service: Some(secs(400)), ..GOOD };
-    let slow = Behaviour { healthy: Some(secs(400)), ..GOOD };
+    let late = Behaviour { in_service: Some(secs(400)), ..HEALTHY };
+    let slow = Behaviour { healthy: Some(secs(400)), ..HEALTHY };
     for (case, a, waits) in [
         ("the probe", slow, "the probe to pass"),
         ("the balancer", late, "the balancer to report it in service"),
     ] {
-        let mut world = stuck(HEADFUL, a);
+        let mut world = stuck(WITH_BALANCER, a);
         world.run(secs(300));
         assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), waits), "{case}");
         let since = world.host.sighting(world.now).since;
@@ -80,19 +80,19 @@ fn stuck_host_waits_for_health_without_a_deadline() {
 
 #[test]
 fn stuck_host_waits_for_an_unrunnable_probe() {
-    let mut world = stuck(HEADFUL, GOOD);
-    world.keeper_is_silent = true;
+    let mut world = stuck(WITH_BALANCER, HEALTHY);
+    world.keeper_is_unresponsive = true;
     world.run(secs(300));
     assert_eq!((stuck_reason(&world), waits_for(&world).as_str()), (Some(STUCK_REASON), "the probe to pass"));
     assert!(world.host.sighting(world.now).since >= secs(290));
-    world.keeper_is_silent = false;
+    world.keeper_is_unresponsive = false;
     assert_reverts(&mut world, "the probe is made again");
 }
 
 #[test]
 fn stuck_host_retries_the_start_with_backoff() {
     for (error, min_tries) in [(Denied::Fault(fault()), 40), (Denied::Exec { text: "run a: again".into() }, 8)] {
-        let mut world = stuck_with_errors(HEADFUL, GOOD, vec![error.clone(); 500]);
+        let mut world = stuck_with_errors(WITH_BALANCER, HEALTHY, vec![error.clone(); 500]);
         world.run(secs(300));
         assert_eq!(stuck_reason(&world), Some(STUCK_REASON), "{error:?}");
         let tries = 500 - world.injected_errors.len();
@@ -104,8 +104,8 @@ fn stuck_host_retries_the_start_with_backoff() {
 
 #[test]
 fn stuck_host_without_fallback_retries_the_stop() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.set_behaviour("b", Behaviour { in_service: None, ..HEALTHY });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
     assert!(
         world.run_until(secs(300), |world| world.report_count("stuck") == 1),
@@ -113,19 +113,19 @@ fn stuck_host_without_fallback_retries_the_stop() {
         world.report_names()
     );
     let first = stuck_reason(&world).map(str::to_owned);
-    world.supervisor_is_gone = true;
+    world.supervisor_is_down = true;
     world.run(secs(600));
     assert_eq!((stuck_reason(&world).map(str::to_owned), world.running()), (first, Some("b")));
     assert_eq!(step(&world), Some(crate::host::Step::Stopping));
     let since = world.host.sighting(world.now).since;
     assert!(since >= secs(500), "the wait was restarted: {since:?}");
-    world.supervisor_is_gone = false;
+    world.supervisor_is_down = false;
     assert!(world.run_until(secs(60), |world| world.running().is_none()), "{}", waits_for(&world));
 }
 
 #[test]
 fn lost_process_restarts_and_keeps_the_stuck_reason() {
-    let mut world = stuck_with_errors(HEADFUL, GOOD, vec![Denied::Fault(fault())]);
+    let mut world = stuck_with_errors(WITH_BALANCER, HEALTHY, vec![Denied::Fault(fault())]);
     world.clear_history();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
@@ -137,27 +137,27 @@ fn lost_process_restarts_and_keeps_the_stuck_reason() {
 
 #[test]
 fn exit_during_soak_returns_to_probing() {
-    let mut world = stuck(HEADFUL, GOOD);
-    let soaks = |world: &World| step(world) == Some(crate::host::Step::Soaking);
-    assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
+    let mut world = stuck(WITH_BALANCER, HEALTHY);
+    let is_soaking = |world: &World| step(world) == Some(crate::host::Step::Soaking);
+    assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
     world.run(secs(3));
     world.exit_now();
-    let ended = world.now;
-    assert!(world.run_until(secs(2), |world| !soaks(world)), "{}", waits_for(&world));
-    assert_reverts(&mut world, "it ended once");
-    assert!(ended + Policy::default().soak <= world.now, "it soaked for {:?}", world.now.since(ended));
+    let exited_at = world.now;
+    assert!(world.run_until(secs(2), |world| !is_soaking(world)), "{}", waits_for(&world));
+    assert_reverts(&mut world, "after one exit");
+    assert!(exited_at + Policy::default().soak <= world.now, "it soaked for {:?}", world.now.since(exited_at));
 }
 
 #[test]
 fn stuck_host_keeps_soaking_through_freezes() {
-    let mut world = stuck(BARE, GOOD);
-    let soaks = |world: &World| step(world) == Some(crate::host::Step::Soaking);
-    assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
+    let mut world = stuck(NO_CHECKS, HEALTHY);
+    let is_soaking = |world: &World| step(world) == Some(crate::host::Step::Soaking);
+    assert!(world.run_until(secs(30), is_soaking), "{}", waits_for(&world));
     for _ in 0..30 {
         world.freeze(secs(10), secs(0));
         world.run(Duration::from_millis(100));
     }
-    assert!(soaks(&world) && stuck_reason(&world) == Some(STUCK_REASON), "{}: {:?}", waits_for(&world), stuck_reason(&world));
+    assert!(is_soaking(&world) && stuck_reason(&world) == Some(STUCK_REASON), "{}: {:?}", waits_for(&world), stuck_reason(&world));
     assert_reverts(&mut world, "frozen again and again");
 }
 
@@ -165,7 +165,7 @@ fn stuck_host_keeps_soaking_through_freezes() {
 fn new_grant_during_a_join_deregisters_first() {
     // The registration was requested but has not taken effect, so the balancer still reports the target as absent.
     for waits in [0, 200] {
-        let mut world = stuck(HEADFUL, GOOD);
+        let mut world = stuck(WITH_BALANCER, HEALTHY);
         let joins = |world: &World| world.acts.last().is_some_and(|act| act == "join");
         assert!(world.run_until(secs(60), joins), "{:?}", world.acts);
         world.run(Duration::from_millis(waits));
@@ -180,10 +180,10 @@ fn new_grant_during_a_join_deregisters_first() {
 
 #[test]
 fn lost_fallback_release_is_refetched() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour(
         "b",
-        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD },
+        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..HEALTHY },
     );
     world.change(Some("a"), Some("b"));
     world.assignment.stage.clear();
@@ -202,8 +202,8 @@ fn lost_fallback_release_is_refetched() {
     let first = world.host.required_releases().next().map(|release| release.id.as_str());
     assert_eq!(first, Some("a"), "the fallback is fetched first");
     assert_reverts(&mut world, "in the middle of a change");
-    // After a reboot, with the fleet and the balancer unreachable (P8).
-    let mut world = serving(HEADFUL, Some("a"));
+    // After a reboot, with the fleet and the balancer unreachable (promise P8: the service outlives the agent).
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.partitioned = true;
     world.api_down_until = world.now + secs(600);
     world.staged.clear();

@@ -1,7 +1,7 @@
 //! If the host cannot run its checks, the step times out without blaming the release.
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -9,10 +9,10 @@ use crate::{
     host::Process,
 };
 
-const NEVER_HEALTHY: Behaviour = Behaviour { healthy: None, ..GOOD };
+const NEVER_HEALTHY: Behaviour = Behaviour { healthy: None, ..HEALTHY };
 
 fn run_to(phase: PhaseKind, b: Behaviour) -> World {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.set_behaviour("b", b);
     world.change(Some("a"), Some("b"));
     let in_phase = |world: &World| world.host.sighting(world.now).phase == phase;
@@ -38,8 +38,8 @@ fn assert_infrastructure_failure(world: &mut World, within: Duration, expected_t
 
 #[test]
 fn unrunnable_probe_times_out_the_soak() {
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
-    world.keeper_is_silent = true;
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
+    world.keeper_is_unresponsive = true;
     let from = world.now;
     assert_infrastructure_failure(
         &mut world,
@@ -51,11 +51,11 @@ fn unrunnable_probe_times_out_the_soak() {
 
 #[test]
 fn briefly_unrunnable_probe_does_not_fail_the_soak() {
-    let mut world = run_to(PhaseKind::Soaking, GOOD);
+    let mut world = run_to(PhaseKind::Soaking, HEALTHY);
     for _ in 0..4 {
-        world.keeper_is_silent = true;
+        world.keeper_is_unresponsive = true;
         world.run(secs(40));
-        world.keeper_is_silent = false;
+        world.keeper_is_unresponsive = false;
         if world.run_until(secs(10), |world| world.report_count("changed") == 1) {
             return;
         }
@@ -67,11 +67,11 @@ fn briefly_unrunnable_probe_does_not_fail_the_soak() {
 fn failed_probe_after_the_deadline_blames_the_release() {
     let mut world = run_to(PhaseKind::Probing, NEVER_HEALTHY);
     world.run(secs(58));
-    world.keeper_is_silent = true;
+    world.keeper_is_unresponsive = true;
     // The deadline passes, but the outcome needs one more probe.
     world.run(secs(5));
     assert_eq!(failed(&world), None, "the current health is unknown");
-    world.keeper_is_silent = false;
+    world.keeper_is_unresponsive = false;
     assert!(world.run_until(secs(10), |world| failed(world).is_some()), "{:?}", world.report_names());
     let failure = failed(&world).unwrap();
     assert_eq!(failure.cause, Cause::Release, "{}", failure.reason);
@@ -82,7 +82,7 @@ fn failed_probe_after_the_deadline_blames_the_release() {
 fn stale_probe_failures_do_not_blame_the_release() {
     let mut world = run_to(PhaseKind::Probing, NEVER_HEALTHY);
     world.run(secs(30));
-    world.keeper_is_silent = true;
+    world.keeper_is_unresponsive = true;
     let before = world.effects;
     assert_infrastructure_failure(&mut world, secs(70), "the probe could not be made for 1m");
     assert!(world.effects - before < 100, "{} effects: retries must back off", world.effects - before);
@@ -90,11 +90,11 @@ fn stale_probe_failures_do_not_blame_the_release() {
 
 #[test]
 fn passed_probe_after_the_deadline_is_accepted() {
-    let mut world = run_to(PhaseKind::Probing, Behaviour { healthy: Some(secs(59)), ..GOOD });
+    let mut world = run_to(PhaseKind::Probing, Behaviour { healthy: Some(secs(59)), ..HEALTHY });
     world.run(secs(50));
-    world.keeper_is_silent = true;
+    world.keeper_is_unresponsive = true;
     world.run(secs(15));
-    world.keeper_is_silent = false;
+    world.keeper_is_unresponsive = false;
     assert!(
         world.run_until(secs(60), |world| world.report_count("changed") == 1),
         "{:?}",
@@ -105,9 +105,9 @@ fn passed_probe_after_the_deadline_is_accepted() {
 #[test]
 fn failing_observe_call_times_out() {
     for phase in [PhaseKind::Probing, PhaseKind::Joining, PhaseKind::Soaking] {
-        let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(5)), ..GOOD };
+        let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(5)), ..HEALTHY };
         let mut world = run_to(phase, slow);
-        world.supervisor_is_gone = true;
+        world.supervisor_is_down = true;
         // The notification may be stale, and the query to confirm it fails.
         world.process = Process::Stopped;
         world.notify();
@@ -117,8 +117,8 @@ fn failing_observe_call_times_out() {
 
 #[test]
 fn failing_stop_call_times_out() {
-    let mut world = serving(HEADFUL, Some("a"));
-    world.supervisor_is_gone = true;
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    world.supervisor_is_down = true;
     world.change(Some("a"), Some("b"));
     let grace = Policy::default().stop_grace;
     assert_infrastructure_failure(&mut world, grace + secs(90), "connect to the keeper of web: too many open files");
@@ -128,7 +128,7 @@ fn failing_stop_call_times_out() {
         world.report_names()
     );
     // Once the keeper responds again, the host completes the rollback by itself.
-    world.supervisor_is_gone = false;
+    world.supervisor_is_down = false;
     assert!(
         world.run_until(secs(120), |world| world.report_count("reverted") == 1),
         "{:?}",

@@ -1,7 +1,7 @@
 //! Step outcomes for unhealthy services, replaced processes and expired deadlines.
 
 use super::{
-    process::{Behaviour, GOOD, running},
+    process::{Behaviour, HEALTHY, running},
     *,
 };
 use crate::{
@@ -10,9 +10,9 @@ use crate::{
     host::{Denied, Exit, FaultKind, MigrationProgress, ObservedFault, Process},
 };
 
-const UNHEALTHY: Behaviour = Behaviour { healthy: None, ..GOOD };
+const UNHEALTHY: Behaviour = Behaviour { healthy: None, ..HEALTHY };
 
-fn settled(world: &World) -> bool {
+fn is_settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
@@ -38,10 +38,10 @@ fn waits_for(world: &World) -> String {
 #[test]
 fn probe_failure_during_soak_fails_the_release() {
     for after_ms in [500, 3_500] {
-        let mut world = run_to(HEADLESS, PhaseKind::Soaking);
+        let mut world = run_to(PROBE_ONLY, PhaseKind::Soaking);
         world.run(Duration::from_millis(after_ms));
         world.set_behaviour("b", UNHEALTHY);
-        assert!(world.run_until(secs(60), settled), "{}", waits_for(&world));
+        assert!(world.run_until(secs(60), is_settled), "{}", waits_for(&world));
         let failure = failure(&world).expect("a failure should be reported");
         assert_eq!((failure.phase, failure.cause), (PhaseKind::Soaking, Cause::Release), "{after_ms}");
         assert_eq!(failure.reason, "the probe failed again after it had passed: connection refused");
@@ -67,7 +67,7 @@ fn foreign_process_does_not_blame_the_release() {
     .into_iter()
     .enumerate()
     {
-        let mut world = run_to(HEADFUL, PhaseKind::Joining);
+        let mut world = run_to(WITH_BALANCER, PhaseKind::Joining);
         world.process = other;
         world.keep = false;
         world.notify();
@@ -82,7 +82,7 @@ fn foreign_process_does_not_blame_the_release() {
 
 #[test]
 fn exit_before_the_start_reply_fails_in_starting() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.verify_ms = 30;
     world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
     world.change(Some("a"), Some("b"));
@@ -94,7 +94,7 @@ fn exit_before_the_start_reply_fails_in_starting() {
 
 #[test]
 fn failing_start_call_times_out() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     let error =
         || Denied::Fault(ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
     world.injected_errors = (0..200).map(|_| ("start", error())).collect();
@@ -107,12 +107,12 @@ fn failing_start_call_times_out() {
 
 /// A stuck host whose keeper has just lost its process.
 fn stuck_without_its_process() -> World {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.behaviours = [("a".into(), UNHEALTHY), ("b".into(), UNHEALTHY)].into();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(10));
-    world.set_behaviour("a", GOOD);
+    world.set_behaviour("a", HEALTHY);
     world.process = Process::Stopped;
     world.clear_history();
     world.notify();
@@ -122,7 +122,7 @@ fn stuck_without_its_process() -> World {
 #[test]
 fn stuck_host_restarts_a_lost_process() {
     let mut world = stuck_without_its_process();
-    assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
+    assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
     assert_eq!((world.acts.clone(), world.running()), (vec!["start a".into(), "join".into()], Some("a")));
 }
 
@@ -132,7 +132,7 @@ fn stuck_host_restarts_a_process_lost_twice() {
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
     world.notify();
-    assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
+    assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
     assert_eq!(
         (world.acts.clone(), world.running()),
         (vec!["start a".into(), "start a".into(), "join".into()], Some("a"))
@@ -141,10 +141,10 @@ fn stuck_host_restarts_a_process_lost_twice() {
 
 #[test]
 fn status_shows_why_the_rollback_failed() {
-    let mut world = serving(HEADFUL, Some("a"));
-    let given = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
-    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
-    world.grant(given);
+    let mut world = serving(WITH_BALANCER, Some("a"));
+    let change_grant = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..HEALTHY });
+    world.grant(change_grant);
     assert!(world.run_until(secs(60), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
     let trouble = world.host.sighting(world.now).trouble;
@@ -153,7 +153,7 @@ fn status_shows_why_the_rollback_failed() {
 
 #[test]
 fn status_shows_the_remaining_soak_time() {
-    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
     assert_eq!(waits_for(&world), "the soak to end, up to 5s left");
     world.run(Duration::from_millis(700));
     assert_eq!(waits_for(&world), "the soak to end, up to 5s left", "4.3 s rounds up");
@@ -166,9 +166,9 @@ fn status_shows_the_remaining_soak_time() {
 
 #[test]
 fn rebooted_host_is_out_until_healthy() {
-    for setup in [HEADFUL, HEADLESS] {
+    for setup in [WITH_BALANCER, PROBE_ONLY] {
         let mut world = serving(setup, Some("a"));
-        world.set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..GOOD });
+        world.set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..HEALTHY });
         world.run(secs(5));
         world.registration = super::balancer::Registration::Absent;
         world.reboot();
@@ -184,7 +184,7 @@ fn rebooted_host_is_out_until_healthy() {
 
 #[test]
 fn freeze_resets_health_readings() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(12));
     assert!(world.host.wait.probe_passes > 0 && world.host.wait.standing_ok);
     world.freeze(secs(60), secs(0));
@@ -196,7 +196,7 @@ fn freeze_resets_health_readings() {
 
 #[test]
 fn probe_sent_before_a_freeze_is_ignored() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     assert!(world.run_until(secs(5), |world| world.host.calls.probe.is_in_flight()));
     world.set_behaviour("a", UNHEALTHY);
     world.freeze(secs(60), secs(0));
@@ -208,11 +208,11 @@ fn probe_sent_before_a_freeze_is_ignored() {
 /// The balancer reports the host as unhealthy some time after a freeze. That pauses the soak, but does not fail it.
 #[test]
 fn soak_pauses_while_unhealthy_after_a_freeze() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.assignment.policy.soak = secs(60);
     world.change(Some("a"), Some("b"));
-    let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
-    assert!(world.run_until(secs(60), soaks));
+    let is_soaking = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
+    assert!(world.run_until(secs(60), is_soaking));
     world.run(secs(1));
     world.freeze(secs(10), secs(0));
     world.run(secs(3));
@@ -224,17 +224,17 @@ fn soak_pauses_while_unhealthy_after_a_freeze() {
         "{:?}",
         world.report_names()
     );
-    assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
+    assert!(world.run_until(secs(30), is_settled), "{}", waits_for(&world));
     assert_eq!(world.running(), Some("b"));
 }
 
 #[test]
 fn headless_soak_resumes_after_a_freeze() {
-    for setup in [HEADLESS, BARE] {
+    for setup in [PROBE_ONLY, NO_CHECKS] {
         let mut world = run_to(setup, PhaseKind::Soaking);
         world.run(secs(1));
         world.freeze(secs(10), secs(0));
-        assert!(world.run_until(secs(10), settled), "{setup:?}: {}", waits_for(&world));
+        assert!(world.run_until(secs(10), is_settled), "{setup:?}: {}", waits_for(&world));
         assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{setup:?}");
     }
 }
@@ -242,7 +242,7 @@ fn headless_soak_resumes_after_a_freeze() {
 /// Without a service to monitor, no other timer wakes the machine.
 #[test]
 fn idle_host_wakes_for_retries() {
-    let mut world = serving(HEADFUL, None);
+    let mut world = serving(WITH_BALANCER, None);
     world.stage_faults = 1;
     world.assignment.stage = vec![release("x")];
     world.assign();
@@ -252,16 +252,16 @@ fn idle_host_wakes_for_retries() {
         world.report_names()
     );
 
-    let mut world = serving(HEADFUL, None);
-    world.refuses = true;
+    let mut world = serving(WITH_BALANCER, None);
+    world.refuses_start = true;
     world.change(None, Some("b")).run(secs(1));
-    world.refuses = false;
+    world.refuses_start = false;
     assert!(world.run_until(secs(10), |world| !world.acts.is_empty()), "{:?}", world.report_names());
 }
 
 #[test]
 fn change_collects_only_unneeded_releases() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     for id in ["old", "kept", "wanted"] {
         world.staged.insert(release(id).id);
     }
@@ -270,7 +270,7 @@ fn change_collects_only_unneeded_releases() {
     world.migrate("c", 3);
     world.run(secs(2));
     world.end_migration(Exit::Code(0));
-    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
+    assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is_settled));
     world.run(secs(2));
     let ids = |ids: &[&str]| ids.iter().map(|id| release(id).id).collect::<BTreeSet<_>>();
     assert_eq!(
@@ -307,7 +307,7 @@ fn obeyed_returns_the_newest_incarnation() {
 
 #[test]
 fn two_unhealthy_readings_put_a_host_out() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.run(secs(5));
     world.unhealthy_until = world.now + secs(100);
     assert!(world.run_until(secs(13), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
@@ -317,15 +317,15 @@ fn two_unhealthy_readings_put_a_host_out() {
 fn only_a_lasting_outage_fails_the_soak() {
     // The outage is too short to be detected as a freeze, and the balancer is slow to report the recovery.
     for outage_ms in [1_000, 2_500, 4_500] {
-        let mut world = run_to(HEADFUL, PhaseKind::Soaking);
+        let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
         world.run(secs(1));
         world.unhealthy_until = world.now + Duration::from_millis(outage_ms);
-        let began = world.unhealthy_until;
-        assert!(world.run_until(secs(60), settled), "{outage_ms} ms: {}", waits_for(&world));
+        let started_at = world.unhealthy_until;
+        assert!(world.run_until(secs(60), is_settled), "{outage_ms} ms: {}", waits_for(&world));
         assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{outage_ms} ms");
-        assert!(began + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
+        assert!(started_at + secs(2) <= world.now, "{outage_ms} ms: the outage counted as soak");
     }
-    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
     world.unhealthy_until = world.now + secs(3_600);
     assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -335,7 +335,7 @@ fn only_a_lasting_outage_fails_the_soak() {
 
 #[test]
 fn flapping_host_eventually_fails_the_soak() {
-    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(WITH_BALANCER, PhaseKind::Soaking);
     world.assignment.policy.soak = secs(60);
     world.assign();
     for round in 0.. {

@@ -26,7 +26,7 @@ fn v1_ledger_stays_readable() {
 
 #[test]
 fn boot_waits_for_the_first_observation() {
-    let mut host = Host::new(HEADFUL, Ledger { serving: Some(release("a")), ..Ledger::default() });
+    let mut host = Host::new(WITH_BALANCER, Ledger { serving: Some(release("a")), ..Ledger::default() });
     let first = host.handle(Event::Booted, Timestamp(0));
     assert_eq!(first.len(), 2, "only the supervisor and the store are asked: {first:?}");
     let change = Some(grant(5, Some("a"), Some("b")));
@@ -44,7 +44,7 @@ fn boot_waits_for_the_first_observation() {
 #[test]
 fn answers_with_old_tickets_are_dropped_in_every_phase() {
     let denied = || Denied::Exec { text: "late".into() };
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     for _ in 0..120 {
         let before = world.host.ledger().clone();
@@ -79,7 +79,7 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
 
 #[test]
 fn every_wait_has_a_reason_and_a_deadline() {
-    let mut world = serving(HEADFUL, Some("a"));
+    let mut world = serving(WITH_BALANCER, Some("a"));
     world.change(Some("a"), Some("b"));
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..2_000 {

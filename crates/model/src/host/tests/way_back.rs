@@ -11,7 +11,7 @@ use crate::{
 
 /// A deviation from a healthy host that is changing from `a` to `b`.
 #[derive(Debug, Clone, Copy)]
-enum Given {
+enum Condition {
     OldSideIs(Retirement),
     OldProcessDied,
     WasOutOfService,
@@ -22,25 +22,25 @@ enum Given {
     NeverServed,
 }
 
-fn way_back(order: Order, givens: &[Given]) -> WayBack {
-    let mut world = serving(Setup { beside: Some(81), ..HEADFUL }, Some("a"));
+fn way_back(order: Order, conditions: &[Condition]) -> WayBack {
+    let mut world = serving(Setup { beside: Some(81), ..WITH_BALANCER }, Some("a"));
     let mut observed = world.observed();
     let host = &mut world.host;
     host.begin(grant(5, Some("a"), Some("b")), false, world.now);
     let mut change = Change { order, ..host.ledger.change.clone().unwrap() };
     let mut old = Other { release: release("a").id, secrets: None, step: Retirement::Serving, warm: true };
-    for given in givens {
-        match given {
-            Given::OldSideIs(step) => old.step = *step,
-            Given::OldProcessDied => observed.process = Process::Stopped,
-            Given::WasOutOfService => host.watch.availability = Some(Availability::Out),
-            Given::FirstOverlap => change.first_overlap = true,
-            Given::TurnedBack => {
+    for condition in conditions {
+        match condition {
+            Condition::OldSideIs(step) => old.step = *step,
+            Condition::OldProcessDied => observed.process = Process::Stopped,
+            Condition::WasOutOfService => host.watch.availability = Some(Availability::Out),
+            Condition::FirstOverlap => change.first_overlap = true,
+            Condition::TurnedBack => {
                 change.phase = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed }
             }
-            Given::Quarantined => change.fallback = false,
-            Given::GrantLacksOld => (change.from, change.fallback) = (None, false),
-            Given::NeverServed => host.ledger.serving = None,
+            Condition::Quarantined => change.fallback = false,
+            Condition::GrantLacksOld => (change.from, change.fallback) = (None, false),
+            Condition::NeverServed => host.ledger.serving = None,
         }
     }
     if !order.replaces() {
@@ -57,31 +57,31 @@ fn rollback_target_depends_on_state_and_order() {
     let old = fence(1);
     let barred = |survivor, serving| Barred { survivor, serving };
     // Columns: the state, the expected result with `Replace`, and the expected result with `Beside` and `Trial`.
-    let table: &[(&[Given], WayBack, WayBack)] = &[
+    let table: &[(&[Condition], WayBack, WayBack)] = &[
         (&[], Restart, StillServing(old)),
-        (&[Given::WasOutOfService], Restart, Rejoin(old)),
-        (&[Given::OldSideIs(Retirement::Leaving)], Restart, Rejoin(old)),
-        (&[Given::OldSideIs(Retirement::Draining)], Restart, Rejoin(old)),
-        (&[Given::FirstOverlap, Given::OldSideIs(Retirement::Idle)], Restart, Rejoin(old)),
-        (&[Given::FirstOverlap, Given::OldSideIs(Retirement::Stopping)], Restart, Restart),
-        (&[Given::OldProcessDied], Restart, Restart),
-        (&[Given::TurnedBack], Restart, Restart),
-        (&[Given::Quarantined], barred(None, false), barred(Some(old), true)),
+        (&[Condition::WasOutOfService], Restart, Rejoin(old)),
+        (&[Condition::OldSideIs(Retirement::Leaving)], Restart, Rejoin(old)),
+        (&[Condition::OldSideIs(Retirement::Draining)], Restart, Rejoin(old)),
+        (&[Condition::FirstOverlap, Condition::OldSideIs(Retirement::Idle)], Restart, Rejoin(old)),
+        (&[Condition::FirstOverlap, Condition::OldSideIs(Retirement::Stopping)], Restart, Restart),
+        (&[Condition::OldProcessDied], Restart, Restart),
+        (&[Condition::TurnedBack], Restart, Restart),
+        (&[Condition::Quarantined], barred(None, false), barred(Some(old), true)),
         (
-            &[Given::Quarantined, Given::OldSideIs(Retirement::Idle)],
+            &[Condition::Quarantined, Condition::OldSideIs(Retirement::Idle)],
             barred(None, false),
             barred(Some(old), false),
         ),
-        (&[Given::Quarantined, Given::OldProcessDied], barred(None, false), barred(None, false)),
-        (&[Given::GrantLacksOld], Unlisted, Empty),
-        (&[Given::GrantLacksOld, Given::OldProcessDied], Empty, Empty),
-        (&[Given::GrantLacksOld, Given::NeverServed], Empty, Empty),
+        (&[Condition::Quarantined, Condition::OldProcessDied], barred(None, false), barred(None, false)),
+        (&[Condition::GrantLacksOld], Unlisted, Empty),
+        (&[Condition::GrantLacksOld, Condition::OldProcessDied], Empty, Empty),
+        (&[Condition::GrantLacksOld, Condition::NeverServed], Empty, Empty),
     ];
-    for &(givens, replace, overlap) in table {
+    for &(conditions, replace, overlap) in table {
         for (order, expected) in
             [(Order::Replace, replace), (Order::Beside, overlap), (Order::Trial, overlap)]
         {
-            assert_eq!(way_back(order, givens), expected, "{order:?} with {givens:?}");
+            assert_eq!(way_back(order, conditions), expected, "{order:?} with {conditions:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    process::{Behaviour, GOOD},
+    process::{Behaviour, HEALTHY},
     *,
 };
 use crate::{
@@ -51,7 +51,7 @@ impl World {
         };
         self.reports.push(report);
         self.plan();
-        self.later(10, Event::ReportAnswered { id, answer, took: Duration::from_millis(10) });
+        self.send_after(10, Event::ReportAnswered { id, answer, took: Duration::from_millis(10) });
     }
 
     /// Runs the planner until it is idle, and delivers the new assignment.
@@ -108,7 +108,7 @@ impl World {
     }
 }
 
-fn together(setup: Setup) -> World {
+fn with_real_fleet(setup: Setup) -> World {
     let mut world = World::new(setup, Ledger::default(), idle_assignment(None));
     world.now = crate::Timestamp(1_000_000);
     let sightings = Sightings::new(secs(3_600), world.now);
@@ -149,8 +149,8 @@ fn together(setup: Setup) -> World {
 
 #[test]
 fn consecutive_pushes_complete() {
-    for setup in [HEADFUL, HEADLESS, BARE] {
-        let mut world = together(setup);
+    for setup in [WITH_BALANCER, PROBE_ONLY, NO_CHECKS] {
+        let mut world = with_real_fleet(setup);
         world.push("a");
         assert_eq!(world.running(), Some("a"), "{setup:?}");
         world.push("b");
@@ -164,11 +164,11 @@ fn consecutive_pushes_complete() {
 #[test]
 fn host_and_fleet_agree_after_a_rollback() {
     for behaviour in [
-        Behaviour { in_service: None, ..GOOD },
-        Behaviour { healthy: None, ..GOOD },
-        Behaviour { exits: Some((Duration::from_millis(100), 3)), ..GOOD },
+        Behaviour { in_service: None, ..HEALTHY },
+        Behaviour { healthy: None, ..HEALTHY },
+        Behaviour { exits: Some((Duration::from_millis(100), 3)), ..HEALTHY },
     ] {
-        let mut world = together(HEADFUL);
+        let mut world = with_real_fleet(WITH_BALANCER);
         world.push("a");
         world.set_behaviour("b", behaviour);
         world.push("b");
@@ -183,7 +183,7 @@ fn host_and_fleet_agree_after_a_rollback() {
 #[test]
 fn drained_host_recovers_from_a_broken_slot() {
     // The maintenance continues: the host gets a new slot, and is admitted normally.
-    let mut world = together(HEADFUL);
+    let mut world = with_real_fleet(WITH_BALANCER);
     world.push("a");
     world.ask(Request::Drain { host: h1() });
     world.run(secs(30));
@@ -214,7 +214,7 @@ fn drained_host_recovers_from_a_broken_slot() {
 
 #[test]
 fn lost_release_is_reported_and_restaged() {
-    let mut world = together(HEADFUL);
+    let mut world = with_real_fleet(WITH_BALANCER);
     world.push("a");
     world.clear_history();
     world.staged.clear();
@@ -235,7 +235,7 @@ fn lost_release_is_reported_and_restaged() {
 
 #[test]
 fn drain_admit_and_restart_complete() {
-    let mut world = together(HEADFUL);
+    let mut world = with_real_fleet(WITH_BALANCER);
     world.push("a");
     world.clear_history();
     world.ask(Request::Drain { host: h1() });

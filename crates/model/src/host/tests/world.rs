@@ -39,11 +39,11 @@ pub(super) struct World {
     pub(super) note: Option<String>,
     pub(super) keep: bool,
     /// Probes cannot run, because the keeper does not respond.
-    pub(super) keeper_is_silent: bool,
+    pub(super) keeper_is_unresponsive: bool,
     /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
     pub(super) injected_errors: Vec<(&'static str, Denied)>,
     /// Observe and stop calls fail.
-    pub(super) supervisor_is_gone: bool,
+    pub(super) supervisor_is_down: bool,
     pub(super) newest: Option<Fence>,
     pub(super) change: u64,
     pub(super) pid: u32,
@@ -55,9 +55,9 @@ pub(super) struct World {
     /// The drain time that the balancer reports.
     pub(super) reported_drain: Option<Duration>,
     /// The number of uncached health queries.
-    pub(super) standing_read: u32,
+    pub(super) health_queries: u32,
     /// A cached response from another host's query, with its time.
-    pub(super) cached_standing: Option<(Timestamp, TargetHealth)>,
+    pub(super) cached_health: Option<(Timestamp, TargetHealth)>,
     pub(super) api_down_until: Timestamp,
     /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
@@ -73,7 +73,7 @@ pub(super) struct World {
     /// The result of prestart checks.
     pub(super) outlook: PrestartResult,
     /// Listing the store fails.
-    pub(super) store_is_gone: bool,
+    pub(super) store_is_down: bool,
     /// The number of migrate calls that succeed without starting anything.
     pub(super) migrations_forgotten: u32,
     pub(super) partitioned: bool,
@@ -82,7 +82,7 @@ pub(super) struct World {
     pub(super) prestart_check_ms: u64,
     /// The duration of `VerifyAndStart`.
     pub(super) verify_ms: u64,
-    pub(super) refuses: bool,
+    pub(super) refuses_start: bool,
     // Recorded activity.
     pub(super) acts: Vec<String>,
     pub(super) reports: Vec<Report>,
@@ -115,9 +115,9 @@ impl World {
             started: Timestamp(0),
             note: None,
             keep: false,
-            keeper_is_silent: false,
+            keeper_is_unresponsive: false,
             injected_errors: vec![],
-            supervisor_is_gone: false,
+            supervisor_is_down: false,
             newest: None,
             change: 0,
             pid: 10,
@@ -126,8 +126,8 @@ impl World {
             registration: Registration::Absent,
             drain: Duration::from_secs(3),
             reported_drain: None,
-            standing_read: 0,
-            cached_standing: None,
+            health_queries: 0,
+            cached_health: None,
             api_down_until: Timestamp(0),
             leave_fault: None,
             next: None,
@@ -136,14 +136,14 @@ impl World {
             staged,
             stage_faults: 0,
             outlook: PrestartResult::default(),
-            store_is_gone: false,
+            store_is_down: false,
             migrations_forgotten: 0,
             partitioned: false,
             fleet_latency: Duration::from_millis(10),
             probe_ms: 2,
             prestart_check_ms: 5,
             verify_ms: 10,
-            refuses: false,
+            refuses_start: false,
             acts: vec![],
             reports: vec![],
             proposed: vec![],
@@ -175,11 +175,11 @@ impl World {
         self.revision += 1;
         let revision = Revision(self.revision);
         let assignment = Box::new(self.assignment.clone());
-        self.later(10, Event::Assigned { revision, assignment });
+        self.send_after(10, Event::Assigned { revision, assignment });
     }
 
-    pub(super) fn grant(&mut self, given: ChangeGrant) {
-        self.assignment.change = Some(given);
+    pub(super) fn grant(&mut self, change_grant: ChangeGrant) {
+        self.assignment.change = Some(change_grant);
         self.assign();
     }
 
@@ -209,7 +209,7 @@ impl World {
         self.effects = 0;
     }
 
-    pub(super) fn later(&mut self, ms: u64, event: Event) {
+    pub(super) fn send_after(&mut self, ms: u64, event: Event) {
         let at = self.now + Duration::from_millis(ms);
         let agent = self.agent;
         self.schedule(at, Scheduled::ToHost(agent, Box::new(event)));
@@ -261,8 +261,8 @@ impl World {
         match scheduled {
             Scheduled::ToHost(agent, event) if agent == self.agent => self.feed(*event),
             Scheduled::ToHost(..) => {}
-            Scheduled::Exit(of) => self.process_exits(of),
-            Scheduled::Restart(of) => self.process_restarts(of),
+            Scheduled::Exit(of) => self.exit_process(of),
+            Scheduled::Restart(of) => self.restart_process(of),
         }
     }
 

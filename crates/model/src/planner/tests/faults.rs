@@ -20,7 +20,7 @@ impl Walk {
 
     pub(super) fn inject_fault(&mut self) {
         let Some(host) = self.random_host() else { return self.join() };
-        let what = self.rng.below(16);
+        let fault = self.rng.below(16);
         let release: ReleaseId = self.rng.pick(&RELEASES).parse().unwrap();
         let ends = [
             MigrationEnd::Succeeded,
@@ -30,7 +30,7 @@ impl Walk {
             MigrationEnd::NotStarted { reason: "gone".into() },
         ];
         let end = self.rng.pick(&ends).clone();
-        match what {
+        match fault {
             0..=2 => drop(self.harness.silent.insert(host.clone())),
             3..=5 => self.harness.silent.clear(),
             6 if self.rng.one_in(2) => {
@@ -43,7 +43,7 @@ impl Walk {
         }
         for actor in self.harness.actors_of(&host) {
             let behaviour = &mut actor.behaviour;
-            match what {
+            match fault {
                 9 => drop(behaviour.fails.insert(release.clone())),
                 10 => behaviour.fails.clear(),
                 11 => behaviour.migration_end = end.clone(),

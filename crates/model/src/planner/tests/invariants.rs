@@ -25,7 +25,7 @@ impl Snapshot {
         Self {
             hosts: fleet
                 .declaring(name)
-                .map(|(host, here)| (host.clone(), (here.change.clone(), here.availability, here.counted)))
+                .map(|(host, host_service)| (host.clone(), (host_service.change.clone(), host_service.availability, host_service.counted)))
                 .collect(),
             lock: service.and_then(|service| service.migration_lock.clone()),
             migrations: service.map(migrations).unwrap_or_default(),
@@ -36,32 +36,32 @@ impl Snapshot {
     /// Checks the state after `act`.
     pub(super) fn check(&self, fleet: &Fleet, name: &ServiceName, act: &Act) -> Result<(), String> {
         let Some(service) = fleet.services.get(name) else { return Ok(()) };
-        for (host, here) in fleet.declaring(name) {
+        for (host, host_service) in fleet.declaring(name) {
             let before = self.hosts.get(host);
             let (change, availability) =
                 before.map_or((None, Availability::Out), |(change, is, _)| (change.as_ref(), *is));
             let fence = |change: &Change| change.fence;
-            if let Some(granted) = &here.change
+            if let Some(granted) = &host_service.change
                 && change.map(fence) != Some(granted.fence)
             {
-                check_grant(fleet, name, service, (host, here), granted)?;
+                check_grant(fleet, name, service, (host, host_service), granted)?;
             }
-            let begun = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
+            let begun = host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
             if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
                 check_capacity(fleet, name, service, host, availability)?;
             }
             if let Some(change) = change
-                && here.change.as_ref().map(fence) != Some(change.fence)
+                && host_service.change.as_ref().map(fence) != Some(change.fence)
                 && change.phase != PhaseKind::Granted
-                && !(change.phase == PhaseKind::Stuck && here.change.is_some())
-                && !frees(act, host, change.fence)
+                && !(change.phase == PhaseKind::Stuck && host_service.change.is_some())
+                && !frees_slot(act, host, change.fence)
             {
                 return Err(format!("P5: {host} lost the slot of fence {} by {act:?}", change.fence));
             }
             // A host stops counting toward capacity only if it reverts to no release, which requires that none has
             // completed.
-            let nothing = here.current.is_none() && service.last_completed().is_none();
-            if before.is_some_and(|(_, _, counted)| *counted) && !here.counted && !nothing {
+            let has_no_release = host_service.current.is_none() && service.last_completed().is_none();
+            if before.is_some_and(|(_, _, counted)| *counted) && !host_service.counted && !has_no_release {
                 return Err(format!("P1: {host} no longer counts"));
             }
         }
@@ -69,8 +69,8 @@ impl Snapshot {
         self.rollouts(fleet, name, service)
     }
 
-    /// P2: a started migration is never retried automatically. Only its result, its host's departure or an operator
-    /// frees its lock.
+    /// Promise P2 (migrate once): a started migration is never retried automatically. Only its result, its host's
+    /// departure or an operator frees its lock.
     fn migration(&self, service: &Service, act: &Act) -> Result<(), String> {
         let after = migrations(service);
         for (key, state) in &after {
@@ -87,7 +87,7 @@ impl Snapshot {
                 return Err(format!("P2: the migration {key:?} was forgotten by {act:?}"));
             }
             let done = matches!(before, MigrationState::Failed { .. } | MigrationState::Unknown { .. });
-            if done && *state == MigrationState::Never && !retries(act) {
+            if done && *state == MigrationState::Never && !allows_retry(act) {
                 return Err(format!("P2: the migration {key:?} may be retried after {act:?}"));
             }
             if *before == MigrationState::Succeeded && before != state {
@@ -136,19 +136,19 @@ impl Snapshot {
             return Err(format!("{} is under way, but {}", active.id, active.phase));
         }
         for (host, part) in &active.parts {
-            let here = fleet.hosts.get(host).and_then(|record| record.services.get(name));
-            let change = here.and_then(|here| here.change.as_ref());
+            let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(name));
+            let change = host_service.and_then(|host_service| host_service.change.as_ref());
             let ours = change.is_some_and(|change| change.purpose == Purpose::Rollout(active.id));
-            let fits = match part.state {
+            let is_consistent = match part.state {
                 PartState::Changing => ours,
                 PartState::Pending | PartState::Changed => !ours,
                 PartState::Failed | PartState::Dropped => true,
             };
-            if !fits {
+            if !is_consistent {
                 return Err(format!("the part of {host} in {} is {:?}: {change:?}", active.id, part.state));
             }
             if part.state == PartState::Pending
-                && here.is_none_or(|here| here.excluded.is_some() || here.parked.is_some())
+                && host_service.is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some())
             {
                 return Err(format!("{host} waits for its turn in {}, and can never have it", active.id));
             }
@@ -165,15 +165,15 @@ fn migrations(service: &Service) -> BTreeMap<(ReleaseId, Option<HostId>), Migrat
     service.migrations.iter().flat_map(each).collect()
 }
 
-/// Checks P1, P3, P6 and P9 for a new grant.
+/// Checks a new grant against promises P1 (capacity), P3 (migrated first), P6 (quarantine) and P9 (staged first).
 fn check_grant(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
-    (host, here): (&HostId, &HostService),
+    (host, host_service): (&HostId, &HostService),
     change: &Change,
 ) -> Result<(), String> {
-    check_capacity(fleet, name, service, host, here.availability)?;
+    check_capacity(fleet, name, service, host, host_service.availability)?;
     let policy = &service.policy;
     let is_rollback = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
@@ -181,13 +181,13 @@ fn check_grant(
     });
     let slots =
         if is_rollback { policy.rollback_parallel.max(policy.max_unavailable) } else { policy.max_unavailable };
-    let counted = fleet.declaring(name).filter(|(_, here)| here.counts_toward_capacity());
-    let taken = counted.filter(|(_, here)| here.change.is_some()).count();
-    if here.counts_toward_capacity() && taken > slots.get() as usize {
+    let counted = fleet.declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity());
+    let taken = counted.filter(|(_, host_service)| host_service.change.is_some()).count();
+    if host_service.counts_toward_capacity() && taken > slots.get() as usize {
         return Err(format!("P1: {taken} slots are taken of {slots}, the last by {host}"));
     }
     let park = change.purpose == Purpose::Park;
-    if !park && (here.excluded.is_some() || here.parked.is_some()) {
+    if !park && (host_service.excluded.is_some() || host_service.parked.is_some()) {
         return Err(format!("{host} got a slot although it is excluded or drained"));
     }
     let Some(to) = change.to.as_ref().filter(|_| !park) else { return Ok(()) };
@@ -197,13 +197,13 @@ fn check_grant(
     if !service.migration(to, host).allows_start() {
         return Err(format!("P3: {host} got a slot for {}, which is not migrated", to.id));
     }
-    if !here.staged.contains(&to.id) {
+    if !host_service.staged.contains(&to.id) {
         return Err(format!("P9: {host} got a slot for {}, which it does not have", to.id));
     }
     Ok(())
 }
 
-/// P1: a host that may be in service is taken out only within `max_unavailable`.
+/// Promise P1 (capacity): a host that may be in service is taken out only within `max_unavailable`.
 fn check_capacity(
     fleet: &Fleet,
     name: &ServiceName,
@@ -211,9 +211,9 @@ fn check_capacity(
     host: &HostId,
     availability: Availability,
 ) -> Result<(), String> {
-    let is_counted = fleet.declaring(name).any(|(other, here)| other == host && here.counts_toward_capacity());
+    let is_counted = fleet.declaring(name).any(|(other, host_service)| other == host && host_service.counts_toward_capacity());
     let out =
-        fleet.declaring(name).filter(|(_, here)| here.counts_toward_capacity() && here.is_out()).count();
+        fleet.declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out()).count();
     let limit = service.policy.max_unavailable.get() as usize;
     if is_counted && availability != Availability::Out && out > limit {
         return Err(format!("P1: taking {host} out makes {out} unavailable, limit {limit}"));
@@ -221,7 +221,7 @@ fn check_capacity(
     Ok(())
 }
 
-fn frees(act: &Act, host: &HostId, of: Fence) -> bool {
+fn frees_slot(act: &Act, host: &HostId, of: Fence) -> bool {
     match act {
         Act::Report { host: reporter, report, .. } => {
             let fence = match report {
@@ -255,7 +255,7 @@ fn frees_migration(act: &Act, lock: &MigrationLock) -> bool {
     }
 }
 
-fn retries(act: &Act) -> bool {
+fn allows_retry(act: &Act) -> bool {
     matches!(
         act,
         Act::Ask {

@@ -54,19 +54,19 @@ fn budget(fleet: &Fleet) -> CapacityBudget {
 #[test]
 fn budget_applies_even_with_spare_slots() {
     let harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
-    let here = |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
+    let host_service = |name: &str| &harness.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
     let mut budget = budget(&harness.fleet);
-    assert_eq!(budget.take(&host("h1"), here("h1"), 3), Ok(()));
-    assert_eq!(budget.take(&host("h2"), here("h2"), 3), Err(CapacityLimit::Budget));
+    assert_eq!(budget.take(&host("h1"), host_service("h1"), 3), Ok(()));
+    assert_eq!(budget.take(&host("h2"), host_service("h2"), 3), Err(CapacityLimit::Budget));
 }
 
 #[test]
 fn unavailable_host_does_not_block_itself() {
     let mut harness = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
     harness.apply(Act::Silent { host: host("h1") });
-    let here = &harness.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
-    assert_eq!(here.availability, Availability::Unknown);
-    assert_eq!(budget(&harness.fleet).take(&host("h1"), here, 1), Ok(()));
+    let host_service = &harness.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
+    assert_eq!(host_service.availability, Availability::Unknown);
+    assert_eq!(budget(&harness.fleet).take(&host("h1"), host_service, 1), Ok(()));
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn hosts_on_the_failed_release_roll_back_first() {
         Step::StartWave { hosts, .. } => Some(hosts),
         _ => None,
     });
-    let first: Vec<String> = first.expect("a wave").iter().map(ToString::to_string).collect();
+    let first: Vec<String> = first.expect("a wave should be planned").iter().map(ToString::to_string).collect();
     let free: Vec<&str> = first.iter().map(String::as_str).filter(|name| !change(name)).collect();
     assert_eq!(free, ["h1", "h0"], "{first:?}");
 }
@@ -216,9 +216,9 @@ fn level_waits_for_a_voter_that_has_not_enrolled() {
 
 #[test]
 fn changing_hold_ends_once_the_host_is_parked() {
-    let named = |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
-    assert!(named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
-    assert!(!named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
+    let has_changing_hold = |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
+    assert!(has_changing_hold(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
+    assert!(!has_changing_hold(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
 }
 
 #[test]

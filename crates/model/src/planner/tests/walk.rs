@@ -156,7 +156,7 @@ impl Walk {
         assert!(shown.ahead.end != End::Cut, "a preview of a small fleet is cut short: {shown:?}");
         assert!(
             shown.ahead.end != End::Held || !shown.holds.is_empty(),
-            "P10: it is held without a reason: {shown:?}"
+            "promise P10: the preview is held without a reason: {shown:?}"
         );
         for turn in shown.ahead.waves.iter().flat_map(|wave| &wave.turns) {
             assert!(!turn.hosts.is_empty(), "{shown:?}");
@@ -216,7 +216,7 @@ impl Walk {
         let service = &self.harness.fleet.services[&self.web];
         assert!(
             !waits || !plan.acts.is_empty() || !plan.holds.is_empty(),
-            "P10: it waits without a reason: {:?}",
+            "promise P10: the rollout waits without a reason: {:?}",
             service.active()
         );
         for (number, act) in plan.acts.into_iter().enumerate() {
@@ -280,11 +280,11 @@ impl Walk {
                 requests.push(Request::ResolveMigration { release: last.id.clone(), verdict });
             }
         }
-        for (host, here) in self.harness.fleet.declaring(&self.web) {
-            if here.parked.is_some() {
+        for (host, host_service) in self.harness.fleet.declaring(&self.web) {
+            if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
-            if here.excluded.is_some() {
+            if host_service.excluded.is_some() {
                 requests.push(Request::Include { host: host.clone() });
             }
         }
@@ -318,15 +318,15 @@ impl Walk {
         let service = &self.harness.fleet.services[&self.web];
         let wanted = service.last_completed();
         service.active.is_none()
-            && self.harness.fleet.declaring(&self.web).all(|(_, here)| {
-                let failed = here.failed.as_ref().map(|(release, _)| release);
+            && self.harness.fleet.declaring(&self.web).all(|(_, host_service)| {
+                let failed = host_service.failed.as_ref().map(|(release, _)| release);
                 // If no release has completed, a host keeps the release that an exclusion or a failed rollback left on
                 // it.
                 let has_converged = wanted.is_none()
-                    || here.current.as_ref() == wanted
+                    || host_service.current.as_ref() == wanted
                     || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
                     || service.mixed;
-                here.change.is_none() && has_converged
+                host_service.change.is_none() && has_converged
             })
     }
 

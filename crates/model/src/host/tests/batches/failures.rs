@@ -14,8 +14,8 @@ fn rollback_pauses_when_a_rolled_back_instance_fails() {
     for (fail, releases) in [(crash, "ab-"), (fail_probe, "aba")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[2].unhealthy_releases = vec!["b"];
-        fixture.change_to("b").until_act("join 2").acts.clear();
-        fail(fixture.until_act("leave 0"));
+        fixture.change_to("b").run_until_action("join 2").acts.clear();
+        fail(fixture.run_until_action("leave 0"));
         fixture.wait(secs(300));
         assert_eq!((&fixture.acts, fixture.releases()), (&turns("a", &[0]), releases.into()));
         assert!(is_stuck(&fixture));
@@ -23,7 +23,7 @@ fn rollback_pauses_when_a_rolled_back_instance_fails() {
 
         fixture.instances[2].unhealthy_releases.clear();
         fixture.set_process(2, process::running(release("a").id, fence(5), 99, 1));
-        assert_eq!(fixture.until_ended().releases(), "aaa");
+        assert_eq!(fixture.run_until_finished().releases(), "aaa");
     }
 }
 
@@ -32,8 +32,8 @@ fn crash_loop_does_not_resume_the_rollback() {
     for headful in [true, false] {
         let mut fixture = Fixture::serving(Setup { headful, ..ONE_AT_A_TIME });
         fixture.instances[2].unhealthy_releases = vec!["b"];
-        fixture.change_to("b").until_act("start a 2").crash(2);
-        fixture.until(is_stuck);
+        fixture.change_to("b").run_until_action("start a 2").crash(2);
+        fixture.run_until(is_stuck);
         for restarts in 1..10 {
             fixture.set_process(2, process::running(release("a").id, fence(5), 100 + restarts, restarts));
             fixture.wait(secs(3)).crash(2);
@@ -47,7 +47,7 @@ fn crash_loop_does_not_resume_the_rollback() {
 fn no_fallback_keeps_the_healthy_batch() {
     for act in ["start b 1", "join 1"] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-        without_fallback(&mut fixture).until_act(act).crash(0);
+        without_fallback(&mut fixture).run_until_action(act).crash(0);
         fixture.wait(secs(300));
         assert!(is_at(&fixture, Step::Idle));
         assert_eq!(fixture.releases(), "-ba");
@@ -60,8 +60,8 @@ fn no_fallback_lets_a_starting_batch_finish() {
     for (recovers, releases) in [(true, "-ba"), (false, "--a")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[1].unhealthy_releases = vec!["b"];
-        without_fallback(&mut fixture).until_act("start b 1").instances[0].unhealthy_releases = vec!["b"];
-        fixture.until(is_stuck).instances[1].unhealthy_releases.retain(|_| !recovers);
+        without_fallback(&mut fixture).run_until_action("start b 1").instances[0].unhealthy_releases = vec!["b"];
+        fixture.run_until(is_stuck).instances[1].unhealthy_releases.retain(|_| !recovers);
         assert_eq!(fixture.wait(secs(600)).releases(), releases);
         assert!(is_at(&fixture, Step::Idle));
     }
@@ -70,7 +70,7 @@ fn no_fallback_lets_a_starting_batch_finish() {
 #[test]
 fn no_fallback_stops_instances_that_fail_the_soak() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    without_fallback(&mut fixture).until(|fixture| is_at(fixture, Step::Soaking));
+    without_fallback(&mut fixture).run_until(|fixture| is_at(fixture, Step::Soaking));
     fixture.instances[0].unhealthy_releases = vec!["b"];
     fixture.instances[2].unhealthy_releases = vec!["b"];
     assert_eq!(fixture.wait(secs(300)).releases(), "-b-");
@@ -99,7 +99,7 @@ fn rollback_restarts_a_hung_unchanged_instance() {
 #[test]
 fn rollback_restarts_a_hung_draining_instance() {
     let mut fixture = two_hung();
-    fixture.change_to("b").until_act("leave 2").crash(1);
+    fixture.change_to("b").run_until_action("leave 2").crash(1);
     fixture.wait(secs(600));
     assert_eq!((is_stuck(&fixture), report_names(&fixture).pop().unwrap()), (false, "reverted".into()));
     assert_eq!(fixture.acts[4..], turns("a", &[2, 1]));

@@ -102,7 +102,7 @@ impl Fixture {
 
     /// Advances time until the condition holds.
     #[track_caller]
-    pub(super) fn until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
+    pub(super) fn run_until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
         let deadline = self.now + secs(3600);
         while !holds(self) {
             assert!(self.now < deadline, "{:?}\n{:?}", self.acts, self.host.sighting(self.now));
@@ -117,18 +117,18 @@ impl Fixture {
     }
 
     #[track_caller]
-    pub(super) fn until_act(&mut self, act: &str) -> &mut Self {
-        self.until(|fixture| fixture.acts.iter().any(|done| done == act))
+    pub(super) fn run_until_action(&mut self, act: &str) -> &mut Self {
+        self.run_until(|fixture| fixture.acts.iter().any(|done| done == act))
     }
 
     #[track_caller]
-    pub(super) fn until_ended(&mut self) -> &mut Self {
-        self.until(|fixture| fixture.assignment.change.is_none())
+    pub(super) fn run_until_finished(&mut self) -> &mut Self {
+        self.run_until(|fixture| fixture.assignment.change.is_none())
     }
 
     pub(super) fn wait(&mut self, length: Duration) -> &mut Self {
         let end = self.now + length;
-        self.until(|fixture| end <= fixture.now)
+        self.run_until(|fixture| end <= fixture.now)
     }
 
     /// The release of each instance, `-` if it does not run.

@@ -11,7 +11,7 @@ use crate::{
     host::{Process, Step, Stored},
 };
 
-const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), ..HEADFUL };
+const ONE_AT_A_TIME: Setup = Setup { instances: 3, instances_at_once: Some(1), ..WITH_BALANCER };
 
 /// The expected calls for updating these instances one at a time.
 fn turns(release: &str, instances: &[u32]) -> Vec<String> {
@@ -43,7 +43,7 @@ fn is_stuck(fixture: &Fixture) -> bool {
 #[test]
 fn instances_change_in_turn_and_phases_report_once() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").until_act("leave 1");
+    fixture.change_to("b").run_until_action("leave 1");
     let seen = fixture.host.sighting(fixture.now);
     assert_eq!(
         seen.phase,
@@ -51,9 +51,9 @@ fn instances_change_in_turn_and_phases_report_once() {
         "status shows a wait only under the phase that the fleet knows"
     );
     assert!(seen.waits_for.unwrap().starts_with("connections to drain on instance 1 (2 of 3), up to"));
-    fixture.until_act("join 2");
+    fixture.run_until_action("join 2");
     let joined = fixture.now;
-    fixture.until_ended();
+    fixture.run_until_finished();
     assert!(Policy::default().soak <= fixture.now.since(joined));
     assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[0, 1, 2]), 2));
     let phases = ["granted", "draining", "stopping", "starting", "probing", "joining", "soaking"];
@@ -63,17 +63,17 @@ fn instances_change_in_turn_and_phases_report_once() {
 
 #[test]
 fn restart_and_headless_service_use_batches() {
-    assert_eq!(Fixture::serving(ONE_AT_A_TIME).change_to("a").until_ended().acts, turns("a", &[0, 1, 2]));
+    assert_eq!(Fixture::serving(ONE_AT_A_TIME).change_to("a").run_until_finished().acts, turns("a", &[0, 1, 2]));
     let mut fixture = Fixture::serving(Setup { headful: false, ..ONE_AT_A_TIME });
-    fixture.change_to("b").until_ended();
+    fixture.change_to("b").run_until_finished();
     assert_eq!(fixture.acts, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
     assert_eq!(fixture.fewest_serving, 2);
 }
 
 #[test]
-fn two_at_once_leave_the_third_for_last() {
+fn batch_size_two_updates_the_third_instance_last() {
     let mut fixture = Fixture::serving(Setup { instances_at_once: Some(2), ..ONE_AT_A_TIME });
-    fixture.change_to("b").until_ended();
+    fixture.change_to("b").run_until_finished();
     assert_eq!(
         (&fixture.acts[..2], &fixture.acts[8..]),
         (&["leave 0", "leave 1"].map(String::from)[..], &turns("b", &[2])[..])
@@ -85,14 +85,14 @@ fn two_at_once_leave_the_third_for_last() {
 fn batches_are_skipped_when_not_applicable() {
     for setup in [Setup { instances_at_once: None, ..ONE_AT_A_TIME }, Setup { instances: 4, ..ONE_AT_A_TIME }] {
         let mut fixture = Fixture::serving(setup);
-        fixture.change_to("b").until_act("leave 0");
+        fixture.change_to("b").run_until_action("leave 0");
         assert_eq!(fixture.acts, ["leave 0", "leave 1", "leave 2"]);
         assert!(fixture.disk.starts_with(r#"{"version":"v1""#));
     }
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("a").until_act("leave 1");
+    fixture.change_to("a").run_until_action("leave 1");
     fixture.assignment.change.as_mut().unwrap().park = true;
-    fixture.assign().until(|fixture| report_names(fixture).contains(&"parked".to_owned()));
+    fixture.assign().run_until(|fixture| report_names(fixture).contains(&"parked".to_owned()));
     assert_eq!(fixture.releases(), "---");
 }
 
@@ -100,7 +100,7 @@ fn batches_are_skipped_when_not_applicable() {
 fn rollback_starts_with_the_failed_instance() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
     fixture.instances[1].unhealthy_releases = vec!["b"];
-    fixture.change_to("b").until_ended();
+    fixture.change_to("b").run_until_finished();
     assert_eq!(
         fixture.acts[4..11],
         ["leave 1", "stop 1", "start b 1", "stop 1", "start a 1", "join 1", "leave 0"]
@@ -121,8 +121,8 @@ fn late_instance_failure_fails_the_change() {
     let fail_probe: fn(&mut Fixture) = |fixture| fixture.instances[0].unhealthy_releases = vec!["b"];
     for (fail, why) in [(crash, "exited with code 3"), (fail_probe, "the probe failed: 503")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-        fail(fixture.change_to("b").until_act("leave 2"));
-        fixture.until_ended();
+        fail(fixture.change_to("b").run_until_action("leave 2"));
+        fixture.run_until_finished();
         assert_eq!(fixture.acts[8..10], ["leave 2", "join 2"]);
         assert_eq!(fixture.acts[10..], turns("a", &[0, 1]));
         assert_eq!(failure(&fixture).reason, format!("instance 0 failed after its update: {why}"));
@@ -131,10 +131,10 @@ fn late_instance_failure_fails_the_change() {
 }
 
 #[test]
-fn instance_that_fails_the_soak_goes_back_first() {
+fn instance_that_fails_the_soak_is_rolled_back_first() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").until(|fixture| is_at(fixture, Step::Soaking)).instances[1].unhealthy_releases = vec!["b"];
-    fixture.until_ended();
+    fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1].unhealthy_releases = vec!["b"];
+    fixture.run_until_finished();
     assert_eq!((&fixture.acts[12..], fixture.fewest_serving), (&turns("a", &[1, 0, 2])[..], 2));
 }
 
@@ -145,7 +145,7 @@ fn instance_that_is_down_or_unhealthy_goes_first() {
     for fail in [crash, fail_probe] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fail(fixture.wait(secs(2)));
-        fixture.wait(secs(2)).change_to("b").until_ended();
+        fixture.wait(secs(2)).change_to("b").run_until_finished();
         assert_eq!((&fixture.acts, fixture.fewest_serving), (&turns("b", &[2, 0, 1]), 2));
     }
 }
@@ -153,14 +153,14 @@ fn instance_that_is_down_or_unhealthy_goes_first() {
 #[test]
 fn abort_or_drain_timeout_reverts_changed_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").until_act("leave 1").assignment.change.as_mut().unwrap().revert = true;
-    fixture.assign().until_ended();
+    fixture.change_to("b").run_until_action("leave 1").assignment.change.as_mut().unwrap().revert = true;
+    fixture.assign().run_until_finished();
     assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), "reverted".into()));
 
     for (endless, end, acts) in [(0, "abandoned", 2), (1, "reverted", 10)] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[endless].drain = secs(9000);
-        fixture.change_to("b").until_ended();
+        fixture.change_to("b").run_until_finished();
         assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), end.into()));
         assert_eq!((fixture.acts.len(), fixture.fewest_serving), (acts, 2), "{:?}", fixture.acts);
     }
@@ -169,23 +169,23 @@ fn abort_or_drain_timeout_reverts_changed_instances() {
 #[test]
 fn failed_rollback_stops_no_further_instance() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").until_act("leave 1").instances[1].unhealthy_releases = vec!["a", "b"];
-    fixture.until(is_stuck).wait(secs(300));
+    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b"];
+    fixture.run_until(is_stuck).wait(secs(300));
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("baa".into(), 2));
     assert_eq!(fixture.instances.iter().map(|one| one.kept).collect::<Vec<_>>(), [false, true, true]);
     fixture.instances[1].unhealthy_releases.clear();
-    fixture.until_ended();
+    fixture.run_until_finished();
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 }
 
 #[test]
 fn next_change_restores_leftover_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").until_act("leave 1").instances[1].unhealthy_releases = vec!["a", "b", "c"];
-    fixture.until(is_stuck).wait(secs(5)).acts.clear();
+    fixture.change_to("b").run_until_action("leave 1").instances[1].unhealthy_releases = vec!["a", "b", "c"];
+    fixture.run_until(is_stuck).wait(secs(5)).acts.clear();
     fixture.assignment.change = Some(grant(6, Some("a"), Some("c")));
-    fixture.assign().until_act("start c 1").instances[1].unhealthy_releases = vec!["c"];
-    fixture.until_ended();
+    fixture.assign().run_until_action("start c 1").instances[1].unhealthy_releases = vec!["c"];
+    fixture.run_until_finished();
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 }
 
@@ -194,7 +194,7 @@ fn without_fallback_only_failed_instance_is_stopped() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
     fixture.instances[1].unhealthy_releases = vec!["b"];
     fixture.change_to("b").assignment.change.as_mut().unwrap().fallback = false;
-    fixture.assign().until(is_stuck).wait(secs(300));
+    fixture.assign().run_until(is_stuck).wait(secs(300));
     assert!(is_at(&fixture, Step::Idle));
     assert_eq!(fixture.releases(), "b-a");
 }
@@ -207,7 +207,7 @@ fn agent_can_be_killed_before_any_effect() {
             fixture.instances[2].unhealthy_releases = unhealthy_releases.clone();
             fixture.kill_at = kill_at;
             fixture.assignment.policy.deadlines.healthy = secs(5);
-            fixture.change_to("b").until_ended();
+            fixture.change_to("b").run_until_finished();
             fixture
         };
         let whole = run(None);
@@ -225,12 +225,12 @@ fn reboot_continues_all_instances_together() {
     for (act, releases) in [("leave 0", "bbb"), ("stop 1", "bbb"), ("join 1", "bbb"), ("start a 1", "aaa")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[1].unhealthy_releases = if releases == "aaa" { vec!["b"] } else { vec![] };
-        fixture.change_to("b").until_act(act).acts.clear();
+        fixture.change_to("b").run_until_action(act).acts.clear();
         (0..3).for_each(|number| fixture.set_process(number, Process::Stopped));
         fixture.restart_agent();
-        fixture.until(|fixture| fixture.releases() != "---");
+        fixture.run_until(|fixture| fixture.releases() != "---");
         assert_eq!(fixture.releases(), releases, "after {act}");
-        assert_eq!(fixture.until_ended().releases(), releases, "after {act}");
+        assert_eq!(fixture.run_until_finished().releases(), releases, "after {act}");
     }
 }
 
@@ -238,8 +238,8 @@ fn reboot_continues_all_instances_together() {
 fn ledger_has_version_3_only_during_the_change() {
     let golden = include_str!("ledger_v3.golden").trim_end();
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    assert_eq!(fixture.change_to("b").until_act("stop 1").disk, golden);
+    assert_eq!(fixture.change_to("b").run_until_action("stop 1").disk, golden);
     let read = Ledger::from(serde_json::from_str::<Stored>(golden).unwrap());
     assert_eq!(serde_json::to_string(&Stored::from(read)).unwrap(), golden);
-    assert!(fixture.until_ended().disk.starts_with(r#"{"version":"v1""#));
+    assert!(fixture.run_until_finished().disk.starts_with(r#"{"version":"v1""#));
 }

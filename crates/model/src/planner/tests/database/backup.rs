@@ -6,7 +6,7 @@ use super::*;
 fn only_a_host_with_the_hook_migrates_and_contracts() {
     let mut fixture = Fixture::new();
     fixture.enrol(2, WEB, true);
-    assert_eq!(fixture.ask(WEB, push(contracting("m1"))), "h2 before_migrate, h2 bin/migrate, h1 m1, h2 m1");
+    assert_eq!(fixture.ask(WEB, push(contract_release("m1"))), "h2 before_migrate, h2 bin/migrate, h1 m1, h2 m1");
     assert_eq!(fixture.ask(WEB, Request::Contract), "h2 before_migrate, h2 bin/contract");
 }
 
@@ -14,10 +14,10 @@ fn only_a_host_with_the_hook_migrates_and_contracts() {
 fn failed_backup_halts_without_quarantine() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
-    fixture.fails = "h1 before_migrate";
-    assert_eq!(fixture.ask(WEB, push(plain("m"))), "h1 before_migrate");
+    fixture.failing_action = "h1 before_migrate";
+    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "h1 before_migrate");
     assert_eq!((fixture.phase(WEB), fixture.service(WEB).quarantine.len()), ("halted", 0));
-    fixture.fails = "";
+    fixture.failing_action = "";
     assert_eq!(fixture.ask(WEB, Request::Resume), "h1 before_migrate, h1 bin/migrate, h1 m, h2 m");
 }
 
@@ -25,8 +25,8 @@ fn failed_backup_halts_without_quarantine() {
 fn backup_timeout_needs_no_verdict() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
-    fixture.hangs = "h1 before_migrate";
-    fixture.ask(WEB, push(plain("m")));
+    fixture.hanging_action = "h1 before_migrate";
+    fixture.ask(WEB, push(plain_release("m")));
     fixture.end_task(MigrationEnd::Unknown { reason: "deadline passed".into() });
     assert_eq!(fixture.phase(WEB), "halted");
     fixture.ask(WEB, Request::Resume);
@@ -38,7 +38,7 @@ fn failed_backup_ends_downtime_without_a_free_slot() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
     fixture.ask(WEB, Request::Drain { host: h(2) });
-    fixture.fails = "h1 before_migrate";
+    fixture.failing_action = "h1 before_migrate";
     assert_eq!(fixture.ask(WEB, push_with(schema(1, 1), &[], true)), "h1 stops, h1 before_migrate, h1 a");
     assert_eq!(fixture.floor(), 0);
 }
@@ -47,6 +47,6 @@ fn failed_backup_ends_downtime_without_a_free_slot() {
 fn nothing_stops_without_a_host_for_the_backup() {
     let mut fixture = Fixture::partners();
     fixture.enrol(3, WORKER, true);
-    assert_eq!(fixture.ask(WEB, push_with(plain("m"), &[], true)), "");
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("m"), &[], true)), "");
     fixture.assert_held("no_backup_host");
 }

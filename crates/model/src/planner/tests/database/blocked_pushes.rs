@@ -29,67 +29,67 @@ fn assert_completed(fixture: &Fixture, services: &[&str], release: &Release) {
 #[test]
 fn joint_push_replaces_push_that_waits_for_partner() {
     let mut fixture = partners_with_downtime();
-    fixture.ask(WEB, push(plain("m1")));
+    fixture.ask(WEB, push(plain_release("m1")));
     fixture.assert_held("old_release_runs");
-    assert_eq!(fixture.ask(WEB, push_with(plain("b"), &[WORKER], false)), "h1 b, h2 b, h3 b");
-    assert_completed(&fixture, &[WEB, WORKER], &plain("b"));
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b");
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
-fn level_4_needs_an_abort() {
+fn blocked_push_must_be_aborted_at_level_4() {
     let mut fixture = partners_with_downtime();
     fixture.harness.fleet.level = LEVEL_4;
     fixture.harness.apply(Act::Enrol(Enrolment { level: LEVEL_4, ..enrolment(1, WEB, false) }));
-    fixture.ask(WEB, push(plain("m1")));
-    assert_eq!(fixture.ask(WEB, push_with(plain("b"), &[WORKER], false)), "");
+    fixture.ask(WEB, push(plain_release("m1")));
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
     assert!(!fixture.harness.fleet.may_stage_next(&name(WEB)));
     fixture.ask(WEB, ABORT);
-    assert_completed(&fixture, &[WEB, WORKER], &plain("b"));
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
 fn joint_push_replaces_push_that_staged_first() {
     let mut fixture = partners_with_downtime();
-    fixture.harness.ask(&name(WEB), push(plain("m1")));
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
-    assert_completed(&fixture, &[WEB, WORKER], &plain("b"));
+    fixture.harness.ask(&name(WEB), push(plain_release("m1")));
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
 fn one_abort_and_joint_push_end_mutual_wait() {
     let mut fixture = partners_with_downtime();
-    fixture.ask(WORKER, push(plain("m1")));
-    fixture.ask(WEB, push(plain("m2")));
+    fixture.ask(WORKER, push(plain_release("m1")));
+    fixture.ask(WEB, push(plain_release("m2")));
     fixture.ask(WORKER, ABORT);
-    fixture.ask(WORKER, push_with(plain("b"), &[WEB], false));
-    assert_completed(&fixture, &[WEB, WORKER], &plain("b"));
+    fixture.ask(WORKER, push_with(plain_release("b"), &[WEB], false));
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("b"));
 }
 
 #[test]
 fn joint_push_replaces_downtime_that_its_target_blocks() {
     let mut fixture = Fixture::new();
     add_jobs(&mut fixture);
-    fixture.hangs = "h2 stops";
+    fixture.hanging_action = "h2 stops";
     fixture.ask(WEB, push_with(schema(3, 2), &[], true));
     fixture.ask(WEB, push_with(schema(1, 0), &[JOBS], false));
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     assert_completed(&fixture, &[WEB, JOBS], &schema(1, 0));
 }
 
 #[test]
-fn fix_replaces_blocked_joint_push_without_way_back() {
+fn fix_replaces_blocked_joint_push_that_cannot_abort() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h1 m1";
+    fixture.hanging_action = "h1 m1";
     fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true));
     // This is accepted without downtime, because h1 has not finished starting the older release.
     fixture.ask(WEB, push_with(schema(2, 2), &[WORKER], false));
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     fixture.assert_held("old_release_runs");
-    assert_eq!(fixture.refusal(WEB, ABORT).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, ABORT).word(), "below floor");
 
-    let fix = Release { schema: schema(2, 2).schema, ..plain("m2-fix") };
+    let fix = Release { schema: schema(2, 2).schema, ..plain_release("m2-fix") };
     fixture.ask(WEB, push_with(fix.clone(), &[], true));
     assert_completed(&fixture, &[WEB], &fix);
 }
@@ -98,42 +98,42 @@ fn fix_replaces_blocked_joint_push_without_way_back() {
 fn overlapping_joint_push_replaces_blocked_one() {
     let mut fixture = partners_with_downtime();
     add_jobs(&mut fixture);
-    fixture.ask(WEB, push_with(plain("m1"), &[JOBS], false));
-    assert_eq!(fixture.ask(WEB, push(plain("b"))), "", "a single push still queues");
-    fixture.ask(WEB, push_with(plain("c"), &[WORKER], false));
-    assert_completed(&fixture, &[WEB, WORKER], &plain("c"));
+    fixture.ask(WEB, push_with(plain_release("m1"), &[JOBS], false));
+    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "", "a single push still queues");
+    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("c"));
     assert_eq!(fixture.phase(JOBS), "superseded");
 }
 
 #[test]
 fn hotfix_replaces_push_that_waits_for_contract_of_partner() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contracting("m1")));
+    fixture.ask(WORKER, push(contract_release("m1")));
     fixture.ask(WEB, push(schema(2, 0)));
     fixture.assert_held("contract_pending");
-    fixture.ask(WEB, push(contracting("b")));
-    assert_completed(&fixture, &[WEB], &contracting("b"));
+    fixture.ask(WEB, push(contract_release("b")));
+    assert_completed(&fixture, &[WEB], &contract_release("b"));
 }
 
 #[test]
-fn downtime_that_can_migrate_does_not_yield() {
+fn unblocked_downtime_push_is_not_superseded() {
     let mut fixture = partners_with_downtime();
-    fixture.hangs = "h2 stops";
-    fixture.ask(WEB, push_with(plain("m1"), &[WORKER], false));
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
-    fixture.hangs = "";
+    fixture.hanging_action = "h2 stops";
+    fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], false));
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    fixture.hanging_action = "";
     assert!(fixture.run().starts_with("h2 stops, h1 bin/migrate"));
 }
 
 #[test]
 fn downtime_of_queued_joint_push_holds_earlier_migration() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h2 stops";
-    fixture.ask(WEB, push_with(plain("m1"), &[], true));
-    let mut log = fixture.ask(WORKER, push_with(plain("m1"), &[WEB], true));
-    fixture.hangs = "";
+    fixture.hanging_action = "h2 stops";
+    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
+    let mut log = fixture.ask(WORKER, push_with(plain_release("m1"), &[WEB], true));
+    fixture.hanging_action = "";
     log += &fixture.run();
     let (before_migration, _) = log.split_once("bin/migrate").unwrap();
     assert!(before_migration.contains("h3 stops"), "{log}");
-    assert_completed(&fixture, &[WEB, WORKER], &plain("m1"));
+    assert_completed(&fixture, &[WEB, WORKER], &plain_release("m1"));
 }

@@ -4,35 +4,35 @@ use super::*;
 
 const DAY: u64 = 24 * 3600;
 
-fn waiting() -> Fixture {
+fn with_pending_contract() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture
 }
 
 #[test]
 fn contract_runs_once_across_leaders_and_pushes() {
-    let mut fixture = waiting();
+    let mut fixture = with_pending_contract();
     assert_eq!(fixture.wait(DAY - 100), "");
     fixture.harness.change_leader();
-    fixture.ask(WEB, push(contracting("b")));
+    fixture.ask(WEB, push(contract_release("b")));
     assert_eq!(fixture.wait(99), "");
     assert_eq!(fixture.wait(1), "h1 bin/contract");
-    fixture.ask(WEB, push(contracting("c")));
+    fixture.ask(WEB, push(contract_release("c")));
     assert_eq!(fixture.wait(DAY), "");
-    assert_eq!(fixture.refusal(WEB, push(plain("a"))).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, push(plain_release("a"))).word(), "below floor");
 }
 
 #[test]
 fn rollback_cancels_the_contract() {
-    let mut fixture = waiting();
+    let mut fixture = with_pending_contract();
     assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 a, h2 a");
-    fixture.refusal(WEB, Request::Contract);
+    fixture.expect_refusal(WEB, Request::Contract);
 }
 
 #[test]
 fn manual_contract_holds_the_next_generation() {
-    let mut fixture = waiting();
+    let mut fixture = with_pending_contract();
     fixture.ask(WEB, set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual));
     fixture.ask(WEB, push(schema(2, 1)));
     assert_eq!(fixture.wait(2 * DAY), "");
@@ -42,8 +42,8 @@ fn manual_contract_holds_the_next_generation() {
 
 #[test]
 fn retiring_side_holds_the_contract() {
-    let mut fixture = waiting();
-    fixture.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain("a").id), warm: true }));
+    let mut fixture = with_pending_contract();
+    fixture.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain_release("a").id), warm: true }));
     assert_eq!(fixture.ask(WEB, Request::Contract), "");
     fixture.report(2, Report::Overlap(Overlap::default()));
     assert_eq!(fixture.run(), "h1 bin/contract");
@@ -51,19 +51,19 @@ fn retiring_side_holds_the_contract() {
 
 #[test]
 fn failure_needs_a_verdict_and_quarantines_nothing() {
-    let mut fixture = waiting();
-    fixture.fails = "h1 bin/contract";
+    let mut fixture = with_pending_contract();
+    fixture.failing_action = "h1 bin/contract";
     fixture.ask(WEB, Request::Contract);
     fixture.assert_held("contract_failed");
     assert_eq!((fixture.floor(), fixture.service(WEB).quarantine.len()), (1, 0));
-    fixture.refusal(WEB, Request::Contract);
-    fixture.fails = "";
+    fixture.expect_refusal(WEB, Request::Contract);
+    fixture.failing_action = "";
     assert_eq!(fixture.ask(WEB, resolve("m1", Verdict::Retry)), "h1 bin/contract");
 }
 
 #[test]
 fn schema_set_drops_a_contract_below_the_new_floor() {
-    let mut fixture = waiting();
+    let mut fixture = with_pending_contract();
     fixture.ask(WEB, Request::Stop);
     fixture.ask(WEB, Request::SetSchema { generation: 2, undo: Vec::new(), keep_migrations: false });
     fixture.ask(WEB, Request::Start);
@@ -72,9 +72,9 @@ fn schema_set_drops_a_contract_below_the_new_floor() {
 
 #[test]
 fn late_partner_does_not_repeat_a_failed_contract() {
-    let mut fixture = waiting();
-    fixture.ask(WORKER, push(contracting("m1")));
-    fixture.fails = "h1 bin/contract";
+    let mut fixture = with_pending_contract();
+    fixture.ask(WORKER, push(contract_release("m1")));
+    fixture.failing_action = "h1 bin/contract";
     fixture.ask(WEB, Request::Contract);
     fixture.ask(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
     assert_eq!(fixture.wait(DAY), "");
@@ -83,7 +83,7 @@ fn late_partner_does_not_repeat_a_failed_contract() {
 #[test]
 fn hotfix_can_withdraw_the_contract() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("b")));
+    fixture.ask(WEB, push(contract_release("b")));
     assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "");
     assert!(fixture.ask(WEB, push(schema(1, 0))).ends_with("h2 m1"));
     assert_eq!(fixture.service(WEB).contract, None);
@@ -92,9 +92,9 @@ fn hotfix_can_withdraw_the_contract() {
 #[test]
 fn higher_generation_cannot_skip_a_contract() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h2 b";
-    fixture.ask(WEB, push(contracting("b")));
-    assert!(fixture.refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
+    fixture.hanging_action = "h2 b";
+    fixture.ask(WEB, push(contract_release("b")));
+    assert!(fixture.expect_refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn window_holds_only_an_automatic_contract() {
         policy::{Gate, Window},
     };
 
-    let mut fixture = waiting();
+    let mut fixture = with_pending_contract();
     let gate = Gate { name: "hours".into(), window: Some(Window::default()), ..Gate::default() };
     fixture.ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
     fixture.ask(WORKER, Request::Stop);
@@ -119,12 +119,12 @@ fn window_holds_only_an_automatic_contract() {
 /// The contract of `b` has ended with `end`. A restore has then undone the migration of the hotfix `m1`.
 fn restored_after(end: MigrationEnd) -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("b")));
-    fixture.hangs = "h1 bin/contract";
+    fixture.ask(WEB, push(contract_release("b")));
+    fixture.hanging_action = "h1 bin/contract";
     fixture.ask(WEB, Request::Contract);
     fixture.end_task(end);
-    fixture.ask(WEB, push(contracting("m1")));
-    fixture.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain("m1").id], keep_migrations: false });
+    fixture.ask(WEB, push(contract_release("m1")));
+    fixture.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain_release("m1").id], keep_migrations: false });
     fixture
 }
 
@@ -132,7 +132,7 @@ fn restored_after(end: MigrationEnd) -> Fixture {
 fn restore_does_not_replace_a_contract_verdict() {
     let reason = || "it was stopped".to_owned();
     for end in [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }] {
-        for (request, release) in [(push(contracting("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
+        for (request, release) in [(push(contract_release("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
         {
             let mut fixture = restored_after(end.clone());
             fixture.ask(WEB, request);
@@ -144,11 +144,11 @@ fn restore_does_not_replace_a_contract_verdict() {
 }
 
 #[test]
-fn retry_after_restore_waits_for_release_that_fits() {
+fn retry_after_restore_waits_for_a_compatible_release() {
     let mut fixture = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
     assert_eq!(fixture.ask(WEB, resolve("m1", Verdict::Retry)), "");
-    assert_eq!(fixture.refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
-    assert_eq!(fixture.ask(WEB, push(contracting("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
+    assert_eq!(fixture.expect_refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
+    assert_eq!(fixture.ask(WEB, push(contract_release("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
     assert_eq!(fixture.wait(DAY), "h1 bin/contract");
 }
 
@@ -156,7 +156,7 @@ fn retry_after_restore_waits_for_release_that_fits() {
 fn contract_can_be_resolved_after_a_restore() {
     let mut fixture = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
     fixture.ask(WEB, resolve("m1", Verdict::Succeeded));
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     assert_eq!(fixture.wait(DAY), "");
     assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
 }

@@ -19,8 +19,8 @@ fn deadlocked_downtimes_advise_an_abort() {
     for service in [WEB, WORKER] {
         fixture.ask(service, set_policy(|it| it.downtime = true));
     }
-    fixture.ask(WEB, push(plain("m1")));
-    fixture.ask(WORKER, push(plain("m2")));
+    fixture.ask(WEB, push(plain_release("m1")));
+    fixture.ask(WORKER, push(plain_release("m2")));
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
     assert_advised(&fixture, "old_release_runs", &Remedy::PushFix(vec![name(WEB), name(WORKER)]));
 }
@@ -28,14 +28,14 @@ fn deadlocked_downtimes_advise_an_abort() {
 #[test]
 fn push_blocking_its_own_contract_advises_an_abort() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contracting("m1")));
+    fixture.ask(WORKER, push(contract_release("m1")));
     fixture.ask(WEB, push_with(schema(2, 2), &[WORKER], true));
     fixture.ask(WORKER, Request::Contract);
     assert_advised(&fixture, "contract_pending", &Remedy::Abort(name(WEB)));
 }
 
 /// Lets h1 get stuck in its hanging change.
-fn get_stuck(fixture: &mut Fixture) {
+fn report_stuck(fixture: &mut Fixture) {
     let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     let failure = Failure {
         phase: PhaseKind::Reverting,
@@ -50,22 +50,22 @@ fn get_stuck(fixture: &mut Fixture) {
 fn fix_replaces_a_joint_push_with_a_stuck_host() {
     for also in [&[][..], &[WORKER]] {
         let mut fixture = Fixture::partners();
-        fixture.hangs = "h1 b";
-        fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
-        get_stuck(&mut fixture);
-        fixture.ask(WEB, push_with(plain("c"), also, false));
-        assert_eq!(fixture.service(WEB).last_completed(), Some(&plain("c")));
+        fixture.hanging_action = "h1 b";
+        fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+        report_stuck(&mut fixture);
+        fixture.ask(WEB, push_with(plain_release("c"), also, false));
+        assert_eq!(fixture.service(WEB).last_completed(), Some(&plain_release("c")));
     }
 }
 
 #[test]
 fn stuck_host_gets_another_turn_after_stop() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 m1";
+    fixture.hanging_action = "h1 m1";
     fixture.ask(WEB, push_with(schema(1, 1), &[], true));
-    get_stuck(&mut fixture);
+    report_stuck(&mut fixture);
     fixture.ask(WEB, Request::Stop);
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.ask(WEB, Request::Start);
     assert_eq!(fixture.phase(WEB), "completed", "{:?}", fixture.harness.holds);
 }
@@ -73,9 +73,9 @@ fn stuck_host_gets_another_turn_after_stop() {
 #[test]
 fn stuck_host_that_has_lost_its_slot_still_has_a_hold() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 b";
-    fixture.ask(WEB, push(plain("b")));
-    get_stuck(&mut fixture);
+    fixture.hanging_action = "h1 b";
+    fixture.ask(WEB, push(plain_release("b")));
+    report_stuck(&mut fixture);
     fixture.ask(WEB, ABORT);
     fixture.ask(WEB, Request::BreakSlot { host: h(1) });
     assert_advised(&fixture, "host_failed", &Remedy::Restart(name(WEB)));
@@ -86,9 +86,9 @@ fn stuck_host_that_has_lost_its_slot_still_has_a_hold() {
 #[test]
 fn stuck_host_declining_a_takeover_stays_out() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 a";
+    fixture.hanging_action = "h1 a";
     fixture.ask(WEB, Request::Restart);
-    get_stuck(&mut fixture);
+    report_stuck(&mut fixture);
     fixture.ask(WEB, Request::Restart);
     let fence = fixture.harness.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
     fixture.report(1, Report::Abandoned { fence, reason: "asked to go back".into() });
@@ -98,14 +98,14 @@ fn stuck_host_declining_a_takeover_stays_out() {
 #[test]
 fn host_stuck_after_its_turn_advises_a_restart() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 a";
+    fixture.hanging_action = "h1 a";
     fixture.ask(WEB, Request::Restart);
     fixture.ask(WEB, Request::Pause);
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.ask(WEB, Request::Drain { host: h(1) });
-    fixture.hangs = "h1 a";
+    fixture.hanging_action = "h1 a";
     fixture.ask(WEB, Request::Admit { host: h(1) });
-    get_stuck(&mut fixture);
+    report_stuck(&mut fixture);
     fixture.ask(WEB, Request::Resume);
     assert_advised(&fixture, "host_stuck", &Remedy::Restart(name(WEB)));
 }
@@ -113,9 +113,9 @@ fn host_stuck_after_its_turn_advises_a_restart() {
 #[test]
 fn takeover_needs_no_budget_after_a_silence() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 a";
+    fixture.hanging_action = "h1 a";
     fixture.ask(WEB, Request::Restart);
-    get_stuck(&mut fixture);
+    report_stuck(&mut fixture);
     fixture.harness.apply(Act::Silent { host: h(1) });
     // The host has no time to begin before the other one falls silent.
     fixture.harness.silent.insert(h(1));
@@ -128,10 +128,10 @@ fn takeover_needs_no_budget_after_a_silence() {
 #[test]
 fn downtime_blocked_by_later_partner_advises_an_abort() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h2 stops";
+    fixture.hanging_action = "h2 stops";
     fixture.ask(WEB, push_with(schema(1, 0), &[], true));
     fixture.ask(WORKER, set_policy(|it| it.downtime = true));
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     fixture.ask(WORKER, push(schema(2, 2)));
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
@@ -141,9 +141,9 @@ fn downtime_blocked_by_later_partner_advises_an_abort() {
 fn retry_covers_a_partner_that_has_rolled_back_alone() {
     let mut fixture = Fixture::partners();
     fixture.ask(WORKER, push(schema(1, 0)));
-    fixture.fails = "h1 bin/migrate";
+    fixture.failing_action = "h1 bin/migrate";
     fixture.ask(WEB, push_with(schema(2, 1), &[WORKER], true));
-    fixture.fails = "";
+    fixture.failing_action = "";
     fixture.ask(WEB, Request::RetryMigration { release: schema(2, 1).id });
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
 }
@@ -152,9 +152,9 @@ fn retry_covers_a_partner_that_has_rolled_back_alone() {
 fn refusal_from_partner_advises_stopping_both_services() {
     let mut fixture = Fixture::partners();
     fixture.enrol(1, WEB, true);
-    fixture.fails = "h1 bin/migrate";
+    fixture.failing_action = "h1 bin/migrate";
     fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true));
-    let Refusal::BelowFloor { restore: Some(restore), .. } = fixture.refusal(WORKER, ABORT) else {
+    let Refusal::BelowFloor { restore: Some(restore), .. } = fixture.expect_refusal(WORKER, ABORT) else {
         panic!("no restore is advised")
     };
     let advice = restore.advice(&name(WORKER));
@@ -164,12 +164,12 @@ fn refusal_from_partner_advises_stopping_both_services() {
 #[test]
 fn contract_without_backup_host_advises_a_push() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WORKER, push(contracting("m1")));
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WORKER, push(contract_release("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture.enrol(1, WEB, true);
     fixture.ask(WORKER, Request::Contract);
     assert_advised(&fixture, "no_backup_host", &Remedy::PushFix(vec![name(WEB)]));
-    assert!(fixture.ask(WEB, push(contracting("b"))).contains("h1 b"));
+    assert!(fixture.ask(WEB, push(contract_release("b"))).contains("h1 b"));
     assert!(fixture.ask(WEB, Request::Contract).contains("h1 bin/contract"));
 }
 
@@ -179,7 +179,7 @@ fn failed_host_on_an_old_release_advises_an_abort() {
     fixture.ask(WEB, Request::Exclude { host: h(1) });
     fixture.ask(WEB, push(schema(1, 0)));
     fixture.ask(WEB, push(schema(2, 1)));
-    fixture.fails = "h1 m1";
+    fixture.failing_action = "h1 m1";
     fixture.ask(WEB, Request::Include { host: h(1) });
     fixture.assert_held("host_failed");
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
@@ -191,10 +191,10 @@ fn paused_joint_migration_asks_for_one_retry() {
     for service in [WEB, WORKER] {
         fixture.ask(service, set_policy(|it| it.on_failure = OnFailure::Pause));
     }
-    fixture.fails = "h1 bin/migrate";
+    fixture.failing_action = "h1 bin/migrate";
     fixture.ask(WEB, push_with(schema(1, 0), &[WORKER], true));
     assert_advised(&fixture, "halted", &Remedy::RetryMigration(schema(1, 0).id, name(WEB)));
-    fixture.fails = "";
+    fixture.failing_action = "";
     fixture.ask(WEB, Request::RetryMigration { release: schema(1, 0).id });
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
 }
@@ -204,9 +204,9 @@ fn slot_held_by_a_stuck_host_advises_an_abort() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, Request::Exclude { host: h(2) });
     fixture.ask(WEB, push(schema(1, 0)));
-    fixture.hangs = "h1 m1";
+    fixture.hanging_action = "h1 m1";
     fixture.ask(WEB, Request::Restart);
-    get_stuck(&mut fixture);
+    report_stuck(&mut fixture);
     fixture.ask(WEB, push(schema(2, 1)));
     fixture.ask(WEB, Request::Include { host: h(2) });
     assert_advised(&fixture, "old_release_runs", &Remedy::Abort(name(WEB)));
@@ -215,9 +215,9 @@ fn slot_held_by_a_stuck_host_advises_an_abort() {
 #[test]
 fn only_serving_host_waits_for_a_starting_joiner() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h4 a";
+    fixture.hanging_action = "h4 a";
     fixture.enrol(4, WORKER, false);
-    assert_eq!(fixture.ask(WORKER, push(plain("b"))), "");
-    fixture.hangs = "";
+    assert_eq!(fixture.ask(WORKER, push(plain_release("b"))), "");
+    fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h4 a, h3 b, h4 b");
 }

@@ -6,11 +6,11 @@ use super::*;
 fn policy_key_applies_only_when_a_migration_runs() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, set_policy(|it| it.downtime = true));
-    assert_eq!(fixture.ask(WEB, push(plain("m"))), "h1 stops, h2 stops, h1 bin/migrate, h1 m, h2 m");
+    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "h1 stops, h2 stops, h1 bin/migrate, h1 m, h2 m");
     assert_eq!(fixture.ask(WEB, Request::Restart), "h1 m, h2 m");
-    assert_eq!(fixture.ask(WEB, push(plain("b"))), "h1 b, h2 b");
+    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "h1 b, h2 b");
     assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 m, h2 m");
-    assert_eq!(fixture.ask(WEB, push_with(plain("c"), &[], true)), "h1 stops, h2 stops, h1 c, h2 c");
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("c"), &[], true)), "h1 stops, h2 stops, h1 c, h2 c");
 }
 
 #[test]
@@ -18,34 +18,34 @@ fn silent_host_holds_downtime_before_any_stop() {
     let mut fixture = Fixture::new();
     fixture.silence(2);
     fixture.ask(WEB, Request::Exclude { host: h(2) });
-    assert_eq!(fixture.ask(WEB, push_with(plain("m"), &[], true)), "");
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("m"), &[], true)), "");
     fixture.assert_held("old_release_runs");
     fixture.harness.silent.clear();
     assert_eq!(fixture.run(), "h1 stops, h2 stops, h1 bin/migrate, h1 m");
 }
 
 #[test]
-fn without_schema_only_operator_brings_old_code_back() {
+fn failed_downtime_without_schema_needs_manual_rollback() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 bin/migrate";
-    assert_eq!(fixture.ask(WEB, push_with(plain("m"), &[], true)), "h1 stops, h2 stops, h1 bin/migrate");
+    fixture.failing_action = "h1 bin/migrate";
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("m"), &[], true)), "h1 stops, h2 stops, h1 bin/migrate");
     assert_eq!(fixture.phase(WEB), "halted");
     assert_eq!(fixture.enrol(4, WEB, false), "");
-    fixture.fails = "h1 fix";
-    assert_eq!(fixture.ask(WEB, push(plain("fix"))), "h1 fix");
+    fixture.failing_action = "h1 fix";
+    assert_eq!(fixture.ask(WEB, push(plain_release("fix"))), "h1 fix");
     assert_eq!(fixture.ask(WEB, ABORT), "h1 a, h2 a, h4 a");
 }
 
 #[test]
 fn automatic_rollback_needs_a_tolerant_schema() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 bin/migrate";
+    fixture.failing_action = "h1 bin/migrate";
     assert_eq!(
         fixture.ask(WEB, push_with(schema(1, 0), &[], true)),
         "h1 stops, h2 stops, h1 bin/migrate, h1 a, h2 a"
     );
     fixture.ask(WEB, push_with(schema(2, 2), &[], true));
-    assert_eq!(fixture.refusal(WEB, ABORT).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, ABORT).word(), "below floor");
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     assert_eq!(fixture.ask(WEB, ABORT), "h1 a, h2 a");
 }
@@ -53,10 +53,10 @@ fn automatic_rollback_needs_a_tolerant_schema() {
 #[test]
 fn abort_is_refused_while_the_migration_runs() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 bin/migrate";
+    fixture.hanging_action = "h1 bin/migrate";
     fixture.ask(WEB, push_with(schema(1, 0), &[], true));
     for request in [ABORT, Request::Abort { leave: true }, Request::Rollback] {
-        assert_eq!(fixture.refusal(WEB, request).word(), "busy");
+        assert_eq!(fixture.expect_refusal(WEB, request).word(), "busy");
     }
 }
 
@@ -73,21 +73,21 @@ fn preview_shows_the_downtime_or_what_holds_it() {
 }
 
 #[test]
-fn irreversible_downtime_cannot_be_left() {
+fn abort_with_leave_is_refused_after_downtime_migration() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 m";
-    fixture.ask(WEB, push_with(plain("m"), &[], true));
-    assert!(fixture.refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database"));
+    fixture.failing_action = "h1 m";
+    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
+    assert!(fixture.expect_refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database"));
 }
 
 #[test]
 fn stopped_silent_host_goes_first_in_the_next_push() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 m";
-    fixture.ask(WEB, push_with(plain("m"), &[], true));
+    fixture.hanging_action = "h1 m";
+    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
     fixture.ask(WEB, Request::Pause);
-    fixture.hangs = "";
-    fixture.ask(WEB, push(plain("b")));
+    fixture.hanging_action = "";
+    fixture.ask(WEB, push(plain_release("b")));
     fixture.silence(2);
     assert_eq!(fixture.ask(WEB, Request::Resume), "");
     fixture.assert_held("budget_spent");
@@ -104,7 +104,7 @@ fn stopped_silent_host_goes_first_in_the_next_push() {
 #[test]
 fn adoption_during_staging_does_not_start_downtime() {
     let mut fixture = Fixture::new();
-    fixture.harness.ask(&name(WORKER), push_with(plain("m"), &[], true));
+    fixture.harness.ask(&name(WORKER), push_with(plain_release("m"), &[], true));
     fixture.harness.ask(&name(WORKER), Request::Exclude { host: h(3) });
     fixture.harness.ask(&name(WORKER), Request::Include { host: h(3) });
     let planned_at = fixture.service(WORKER).changed;
@@ -119,8 +119,8 @@ fn downtime_without_hosts_stops_an_admitted_host() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, Request::Drain { host: h(1) });
     fixture.silence(2);
-    fixture.ask(WEB, push_with(plain("m"), &[], true));
-    fixture.report(2, Report::Staged { release: plain("m").id });
+    fixture.ask(WEB, push_with(plain_release("m"), &[], true));
+    fixture.report(2, Report::Staged { release: plain_release("m").id });
     assert_eq!((fixture.run().as_str(), fixture.phase(WEB)), ("", "migrating"));
     fixture.harness.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
     fixture.run();

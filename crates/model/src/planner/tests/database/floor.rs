@@ -1,4 +1,4 @@
-//! The schema floor (P14), and the pushes that it refuses.
+//! The schema floor (promise P14), and the pushes that it refuses.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn release_below_floor_is_refused_until_schema_set() {
     fixture.enrol(1, WEB, true);
     fixture.ask(WEB, push_with(schema(1, 1), &[], true));
     let below = Refusal::BelowFloor {
-        release: plain("a").id,
+        release: plain_release("a").id,
         generation: 0,
         floor: 1,
         backup: Some("web.dump".into()),
@@ -20,8 +20,8 @@ fn release_below_floor_is_refused_until_schema_set() {
             .into(),
         ),
     };
-    assert_eq!(fixture.refusal(WEB, Request::Rollback), below);
-    assert_eq!(fixture.refusal(WEB, push(plain("a"))), below);
+    assert_eq!(fixture.expect_refusal(WEB, Request::Rollback), below);
+    assert_eq!(fixture.expect_refusal(WEB, push(plain_release("a"))), below);
     assert_eq!(
         fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false }),
         ""
@@ -31,14 +31,14 @@ fn release_below_floor_is_refused_until_schema_set() {
 }
 
 #[test]
-fn rollback_ends_the_stop_for_a_restore() {
-    for back in [Request::Rollback, push(plain("a"))] {
+fn rollback_restarts_a_service_stopped_for_a_restore() {
+    for back in [Request::Rollback, push(plain_release("a"))] {
         let mut fixture = Fixture::new();
         fixture.ask(WEB, push_with(schema(1, 1), &[], true));
         fixture.ask(WEB, Request::Stop);
-        assert!(matches!(fixture.refusal(WEB, back.clone()), Refusal::Stopped { .. }));
+        assert!(matches!(fixture.expect_refusal(WEB, back.clone()), Refusal::Stopped { .. }));
         fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-        assert!(matches!(fixture.refusal(WEB, push(schema(1, 1))), Refusal::Stopped { .. }));
+        assert!(matches!(fixture.expect_refusal(WEB, push(schema(1, 1))), Refusal::Stopped { .. }));
         let done = fixture.ask(WEB, back);
         assert!(done.ends_with("h2 a") && !done.contains("m1") && !done.contains("migrate"), "{done}");
     }
@@ -46,27 +46,27 @@ fn rollback_ends_the_stop_for_a_restore() {
 
 #[test]
 fn unversioned_migration_reruns_only_after_undo() {
-    for undo in [vec![], vec![plain("m").id]] {
+    for undo in [vec![], vec![plain_release("m").id]] {
         let mut fixture = Fixture::new();
-        fixture.refusal(
+        fixture.expect_refusal(
             WEB,
-            Request::SetSchema { generation: 0, undo: vec![plain("m").id], keep_migrations: false },
+            Request::SetSchema { generation: 0, undo: vec![plain_release("m").id], keep_migrations: false },
         );
-        fixture.ask(WEB, push(plain("m")));
+        fixture.ask(WEB, push(plain_release("m")));
         fixture.ask(WEB, Request::Stop);
         fixture.ask(WEB, Request::SetSchema { generation: 0, undo: undo.clone(), keep_migrations: false });
         if undo.is_empty() {
             fixture.ask(WEB, Request::Start);
         }
         assert!(fixture.ask(WEB, Request::Rollback).ends_with("h2 a"));
-        assert_eq!(fixture.ask(WEB, push(plain("m"))).contains("bin/migrate"), !undo.is_empty());
+        assert_eq!(fixture.ask(WEB, push(plain_release("m"))).contains("bin/migrate"), !undo.is_empty());
     }
 }
 
 #[test]
 fn skipped_generation_is_refused() {
     let mut fixture = Fixture::new();
-    assert_eq!(fixture.refusal(WEB, push(schema(2, 1))).word(), "not tolerated");
+    assert_eq!(fixture.expect_refusal(WEB, push(schema(2, 1))).word(), "not tolerated");
     fixture.ask(WEB, push(schema(1, 0)));
     assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
     assert_eq!(fixture.floor(), 1);
@@ -75,18 +75,18 @@ fn skipped_generation_is_refused() {
 #[test]
 fn tolerates_above_the_generation_is_refused() {
     let mut fixture = Fixture::new();
-    assert!(fixture.refusal(WEB, push_with(schema(1, 2), &[], true)).to_string().contains("above generation 1"));
+    assert!(fixture.expect_refusal(WEB, push_with(schema(1, 2), &[], true)).to_string().contains("above generation 1"));
 }
 
 #[test]
-fn schema_needs_one_migration_for_the_fleet() {
+fn schema_is_refused_with_per_host_migrations() {
     let mut fixture = Fixture::new();
     let per_host = set_policy(|it| it.migrate = crate::policy::MigratePer::Host);
     fixture.ask(WORKER, per_host.clone());
-    fixture.refusal(WORKER, push(schema(1, 0)));
-    fixture.refusal(WEB, push_with(plain("m"), &[WORKER], false));
+    fixture.expect_refusal(WORKER, push(schema(1, 0)));
+    fixture.expect_refusal(WEB, push_with(plain_release("m"), &[WORKER], false));
     fixture.ask(WEB, push(schema(1, 0)));
-    fixture.refusal(WEB, per_host);
+    fixture.expect_refusal(WEB, per_host);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn silent_excluded_host_holds_the_migration() {
     fixture.ask(WEB, push(schema(1, 0)));
     assert_eq!(fixture.ask(WEB, push(schema(2, 1))), "");
     fixture.assert_held("old_release_runs");
-    let steps = vec![Step::GrantMigration { host: h(1), release: plain("m2").id }];
+    let steps = vec![Step::GrantMigration { host: h(1), release: plain_release("m2").id }];
     fixture.harness.apply(Act::Plan { service: name(WEB), planned_at: fixture.service(WEB).changed, steps });
     assert_eq!(fixture.service(WEB).migration_lock, None);
     fixture.harness.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
@@ -111,7 +111,7 @@ fn drained_host_returns_without_its_old_release() {
     fixture.ask(WEB, Request::Drain { host: h(2) });
     fixture.ask(WEB, push(schema(1, 0)));
     fixture.ask(WEB, push(schema(2, 1)));
-    fixture.refusal(WEB, Request::BreakSlot { host: h(2) });
+    fixture.expect_refusal(WEB, Request::BreakSlot { host: h(2) });
     assert_eq!(fixture.ask(WEB, Request::Admit { host: h(2) }), "h2 stops, h2 m2");
 }
 
@@ -123,28 +123,28 @@ fn slot_break_is_refused_with_an_outgrown_release() {
     fixture.ask(WEB, push(schema(1, 0)));
     fixture.ask(WEB, push(schema(2, 1)));
     fixture.harness.ask(&name(WEB), Request::Admit { host: h(2) });
-    assert!(fixture.refusal(WEB, Request::BreakSlot { host: h(2) }).to_string().contains("outgrown"));
+    assert!(fixture.expect_refusal(WEB, Request::BreakSlot { host: h(2) }).to_string().contains("outgrown"));
 }
 
 #[test]
 fn new_host_gets_no_release_below_the_floor() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 m1";
+    fixture.failing_action = "h1 m1";
     fixture.ask(WEB, push_with(schema(1, 1), &[], true));
     fixture.ask(WEB, Request::Abort { leave: true });
     assert_eq!(fixture.enrol(4, WEB, false), "");
     fixture.assert_held("below_floor");
-    assert_eq!(fixture.refusal(WEB, Request::Restart).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, Request::Restart).word(), "below floor");
 }
 
 #[test]
 fn floor_rises_at_grant_and_falls_if_nothing_starts() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, push(schema(1, 0)));
-    fixture.hangs = "h1 bin/migrate";
+    fixture.hanging_action = "h1 bin/migrate";
     fixture.ask(WEB, push(schema(2, 1)));
     assert_eq!(fixture.floor(), 1);
-    fixture.refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture.expect_refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     fixture.end_task(MigrationEnd::NotStarted { reason: "it is gone".into() });
     assert_eq!(fixture.floor(), 0);
 }
@@ -153,7 +153,7 @@ fn floor_rises_at_grant_and_falls_if_nothing_starts() {
 fn schema_set_cannot_raise_floor_above_running_code() {
     let mut fixture = Fixture::new();
     let request = Request::SetSchema { generation: 1, undo: Vec::new(), keep_migrations: false };
-    assert!(fixture.refusal(WEB, request).to_string().contains("h1 may still run a"));
+    assert!(fixture.expect_refusal(WEB, request).to_string().contains("h1 may still run a"));
 }
 
 #[test]
@@ -161,11 +161,11 @@ fn failed_rollback_does_not_migrate_restored_database() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, push(schema(1, 0)));
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    fixture.fails = "h2 a";
+    fixture.failing_action = "h2 a";
     assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 a, h2 a");
     assert_eq!(fixture.phase(WEB), "halted");
     assert_eq!(fixture.enrol(4, WEB, false), "");
-    assert!(fixture.refusal(WEB, ABORT).to_string().contains("--leave"));
+    assert!(fixture.expect_refusal(WEB, ABORT).to_string().contains("--leave"));
 }
 
 #[test]
@@ -176,17 +176,17 @@ fn fleet_with_older_agents_refuses_every_database_feature() {
     fixture.run();
     for request in [
         push(schema(1, 0)),
-        push_with(plain("m"), &[], true),
-        push_with(plain("b"), &[WORKER], false),
+        push_with(plain_release("m"), &[], true),
+        push_with(plain_release("b"), &[WORKER], false),
         set_policy(|it| it.downtime = true),
         set_policy(|it| it.schema_of = Some(name(WORKER))),
         set_policy(|it| it.contract_after = crate::policy::ContractAfter::Manual),
         Request::Contract,
         Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
     ] {
-        assert!(fixture.refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1"));
+        assert!(fixture.expect_refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1"));
     }
-    fixture.ask(WEB, push(plain("m")));
+    fixture.ask(WEB, push(plain_release("m")));
     let state = serde_json::to_string(&fixture.harness.fleet.services).unwrap()
         + &serde_json::to_string(&fixture.harness.fleet.hosts).unwrap();
     for key in ["backs_up", "database", "downtime", "generation", "joint", "contract", "schema"] {
@@ -207,14 +207,14 @@ fn schema_set_reruns_migrations_unless_kept() {
 #[test]
 fn skipped_generation_without_a_migration_is_refused() {
     assert_eq!(
-        Fixture::new().refusal(WEB, push(Release { migrates: false, ..schema(2, 1) })).word(),
+        Fixture::new().expect_refusal(WEB, push(Release { migrates: false, ..schema(2, 1) })).word(),
         "not tolerated"
     );
 }
 
 #[test]
 fn push_with_a_changed_schema_needs_a_new_id() {
-    assert!(Fixture::new().refusal(WEB, push(contracting("a"))).to_string().contains("new id"));
+    assert!(Fixture::new().expect_refusal(WEB, push(contract_release("a"))).to_string().contains("new id"));
 }
 
 #[test]
@@ -229,15 +229,15 @@ fn channel_retries_release_once_old_code_is_gone() {
 }
 
 #[test]
-fn unmigrated_generation_cannot_end_a_restore_stop() {
+fn unmigrated_push_is_refused_while_stopped_for_restore() {
     let mut fixture = Fixture::new();
-    let later = Release { schema: schema(1, 0).schema, ..plain("b") };
+    let later = Release { schema: schema(1, 0).schema, ..plain_release("b") };
     for release in [schema(1, 0), later.clone(), schema(2, 0)] {
         fixture.ask(WEB, push(release));
     }
     fixture.ask(WEB, Request::Stop);
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    assert_eq!(fixture.refusal(WEB, push(later)).word(), "stopped");
-    fixture.ask(WEB, push(plain("a")));
+    assert_eq!(fixture.expect_refusal(WEB, push(later)).word(), "stopped");
+    fixture.ask(WEB, push(plain_release("a")));
     assert_eq!(fixture.service(WEB).stopped, None);
 }

@@ -23,7 +23,7 @@ fn approve(fixture: &mut Fixture, service: &str) -> String {
 fn joint_push_waits_for_all_start_gates() {
     let mut fixture = gated(WORKER, GatePoint::Start);
     for release in ["m1", "m2"] {
-        assert_eq!(fixture.ask(WEB, push_with(plain(release), &[WORKER], false)), "");
+        assert_eq!(fixture.ask(WEB, push_with(plain_release(release), &[WORKER], false)), "");
     }
     assert_eq!(approve(&mut fixture, WORKER), "h1 bin/migrate, h1 m2, h2 m2, h3 m2");
 }
@@ -31,10 +31,10 @@ fn joint_push_waits_for_all_start_gates() {
 #[test]
 fn joint_push_passes_start_before_wave_gates() {
     let mut fixture = gated(WEB, GatePoint::Wave);
-    fixture.ask(WEB, push(plain("b")));
+    fixture.ask(WEB, push(plain_release("b")));
     let by = Operator { rights: Rights::ALL, ..person("olga") };
     fixture.harness.apply(Act::Ask { service: name(WEB), by, request: Request::Abort { leave: true } });
-    assert_eq!(fixture.ask(WEB, push_with(plain("b"), &[WORKER], false)), "");
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "");
     fixture.assert_held("gate_approval");
     for service in [WEB, WORKER] {
         assert!(fixture.service(service).active().unwrap().gating.started, "{service}");
@@ -44,7 +44,7 @@ fn joint_push_passes_start_before_wave_gates() {
 #[test]
 fn joint_push_waits_for_every_done_gate() {
     let mut fixture = gated(WEB, GatePoint::Done);
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
     fixture.assert_held("gate_approval");
     approve(&mut fixture, WEB);
     assert_eq!(fixture.phase(WORKER), "completed");
@@ -53,8 +53,8 @@ fn joint_push_waits_for_every_done_gate() {
 #[test]
 fn downtime_checks_wave_gates_first_and_ignores_freeze() {
     let mut fixture = gated(WEB, GatePoint::Wave);
-    assert_eq!(fixture.ask(WEB, push_with(plain("m1"), &[WORKER], true)), "");
-    fixture.hangs = "h1 bin/migrate";
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], true)), "");
+    fixture.hanging_action = "h1 bin/migrate";
     approve(&mut fixture, WEB);
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     fixture.end_task(MigrationEnd::Succeeded);
@@ -66,21 +66,21 @@ fn downtime_checks_wave_gates_first_and_ignores_freeze() {
 fn deployer_cannot_bypass_alarms_with_database_options() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, set_policy(|it| it.alarms = vec![alarm("up", AlarmAction::Halt)]));
-    assert_eq!(fixture.refusal(WEB, push_with(plain("b"), &[], true)).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("b"), &[], true)).word(), "not allowed");
     let policy = Some(Policy { schema_of: Some(name(WEB)), ..Policy::default() });
     let request = Request::Push {
-        release: plain("m1"),
+        release: plain_release("m1"),
         policy,
         provenance: Default::default(),
         options: Default::default(),
     };
-    assert_eq!(fixture.refusal(WORKER, request).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal(WORKER, request).word(), "not allowed");
 }
 
 #[test]
 fn freeze_holds_the_contract() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     assert_eq!(fixture.ask(WEB, Request::Contract), "");
     fixture.assert_held("frozen");
@@ -92,11 +92,11 @@ fn freeze_holds_the_contract() {
 fn new_host_does_not_let_a_push_bypass_a_freeze() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, set_policy(|it| it.gates = vec![approval(GatePoint::Done)]));
-    fixture.ask(WEB, push_with(plain("m1"), &[], true));
+    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
     fixture.harness.apply(Act::Freeze { by: person("olga") });
-    fixture.hangs = "h4 m1";
+    fixture.hanging_action = "h4 m1";
     fixture.enrol(4, WEB, false);
-    assert_eq!(fixture.ask(WEB, push(plain("m2"))), "");
+    assert_eq!(fixture.ask(WEB, push(plain_release("m2"))), "");
     assert!(fixture.service(WEB).next.is_some());
 }
 
@@ -104,7 +104,7 @@ fn new_host_does_not_let_a_push_bypass_a_freeze() {
 fn held_restart_does_not_block_a_joiners_migration() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, set_policy(|it| it.migrate = crate::policy::MigratePer::Host));
-    fixture.ask(WEB, push(plain("m1")));
+    fixture.ask(WEB, push(plain_release("m1")));
     fixture.harness.ask(&name(WEB), Request::Restart);
     for act in plan(&fixture.harness.fleet, &fixture.harness.sightings, fixture.harness.now).acts {
         fixture.harness.apply(act);
@@ -121,29 +121,29 @@ fn push_does_not_replace_a_migrating_shared_downtime() {
     fixture.enrol(4, "wiki", false);
     let gates = vec![approval(GatePoint::Done)];
     fixture.ask("wiki", set_policy(|it| (it.schema_of, it.gates) = (Some(name(WEB)), gates)));
-    fixture.hangs = "h1 stops";
+    fixture.hanging_action = "h1 stops";
     // `wiki` joins the downtime after its start, and has no host to stop.
-    let request = push_with(plain("m1"), &[], true);
+    let request = push_with(plain_release("m1"), &[], true);
     fixture.ask(WEB, request.clone());
-    assert!(fixture.refusal("wiki", request.clone()).is_denial());
+    assert!(fixture.expect_refusal("wiki", request.clone()).is_denial());
     fixture.harness.apply(Act::Ask {
         service: name("wiki"),
         by: Operator { rights: Rights::ALL, ..person("olga") },
         request,
     });
     fixture.run();
-    fixture.hangs = "h1 bin/migrate";
+    fixture.hanging_action = "h1 bin/migrate";
     fixture.run();
     assert!(fixture.service(WEB).migration_lock.is_some());
-    assert_eq!(fixture.ask("wiki", push(plain("b"))), "");
+    assert_eq!(fixture.ask("wiki", push(plain_release("b"))), "");
 }
 
 #[test]
 fn partners_agree_on_the_gates_of_a_shared_downtime() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h1 stops";
-    fixture.ask(WEB, push_with(plain("m1"), &[], true));
-    fixture.harness.ask(&name(WORKER), push_with(plain("m1"), &[], true));
+    fixture.hanging_action = "h1 stops";
+    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.harness.ask(&name(WORKER), push_with(plain_release("m1"), &[], true));
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     let rollout = fixture.service(WORKER).active().unwrap();
     for (name, service) in &fixture.harness.fleet.services {
@@ -166,23 +166,23 @@ fn deployer_cannot_alter_a_gated_service_via_partner() {
         let mut policy = fixture.service(WORKER).policy.clone();
         edit(&mut policy);
         let request = Request::Push {
-            release: plain("b"),
+            release: plain_release("b"),
             policy: Some(policy),
             provenance: Provenance::default(),
             options: PushOptions::default(),
         };
-        assert!(fixture.refusal(WORKER, request).is_denial());
+        assert!(fixture.expect_refusal(WORKER, request).is_denial());
     }
 }
 
 #[test]
 fn freeze_holds_the_fix_of_a_failed_downtime() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain("m1"), &[], true));
-    fixture.fails = "";
+    fixture.failing_action = "h1 bin/migrate";
+    fixture.ask(WEB, push_with(plain_release("m1"), &[], true));
+    fixture.failing_action = "";
     fixture.harness.apply(Act::Freeze { by: person("olga") });
-    assert_eq!(fixture.ask(WEB, push(plain("m2"))), "");
+    assert_eq!(fixture.ask(WEB, push(plain_release("m2"))), "");
     fixture.assert_held("frozen");
     let open = Request::OpenGate { rollout: fixture.service(WEB).next.unwrap(), gate: "freeze".into() };
     assert_eq!(fixture.ask(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
@@ -192,20 +192,20 @@ fn freeze_holds_the_fix_of_a_failed_downtime() {
 fn earlier_release_replaces_a_frozen_backed_up_push() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
-    fixture.hangs = "h1 before_migrate";
-    fixture.ask(WEB, push(plain("m1")));
+    fixture.hanging_action = "h1 before_migrate";
+    fixture.ask(WEB, push(plain_release("m1")));
     fixture.harness.apply(Act::Freeze { by: person("olga") });
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     fixture.assert_held("frozen");
-    assert_eq!(fixture.ask(WEB, push(plain("a"))), "");
+    assert_eq!(fixture.ask(WEB, push(plain_release("a"))), "");
     assert_eq!(fixture.service(WEB).active, None);
 }
 
 #[test]
 fn held_contract_also_reports_its_other_obstacles() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     fixture.ask(WEB, Request::Contract);
     fixture.assert_held("frozen");

@@ -4,7 +4,7 @@ use super::*;
 use crate::{ContractDigest, advice::Remedy};
 
 fn of_generation(id: &str, generation: u32, tolerates: u32) -> Release {
-    Release { schema: schema(generation, tolerates).schema, ..plain(id) }
+    Release { schema: schema(generation, tolerates).schema, ..plain_release(id) }
 }
 
 fn revert() -> Request {
@@ -27,13 +27,13 @@ fn warnings(fixture: &Fixture, release: &Release) -> String {
 
 #[test]
 fn advice_restores_first_backup_after_failed_fixes() {
-    for (generation, fails) in [(0, "h1 bin/migrate"), (1, "h1 bin/migrate"), (0, "h1 m")] {
+    for (generation, failing_action) in [(0, "h1 bin/migrate"), (1, "h1 bin/migrate"), (0, "h1 m")] {
         let mut fixture = Fixture::new();
         fixture.enrol(1, WEB, true);
-        fixture.fails = fails;
+        fixture.failing_action = failing_action;
         fixture.ask(WEB, push_with(of_generation("m", generation, generation), &[WORKER], true));
         let first = backups(&fixture)[0].id;
-        fixture.fails = "h1 bin/migrate";
+        fixture.failing_action = "h1 bin/migrate";
         for fix in 0..=BACKUPS_KEPT {
             fixture.ask(
                 WEB,
@@ -51,7 +51,7 @@ fn advice_restores_first_backup_after_failed_fixes() {
             assert!(remedies(&fixture).windows(3).any(|steps| steps == restore), "{:?}", remedies(&fixture));
         }
         for request in [ABORT, revert(), Request::Resume, push(of_generation("m-late", 1, 1))] {
-            fixture.refusal(WEB, request);
+            fixture.expect_refusal(WEB, request);
         }
         assert_eq!(fixture.ask(WEB, Request::RecordRestore { backup: first }), "");
         assert_eq!(fixture.ask(WEB, Request::Start), "h1 a, h2 a");
@@ -64,8 +64,8 @@ fn advice_restores_first_backup_after_failed_fixes() {
 fn failed_backup_of_a_fix_advises_resume_not_abort() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
-    for (id, fails) in [("m", "h1 bin/migrate"), ("m-fix", "h1 before_migrate")] {
-        fixture.fails = fails;
+    for (id, failing_action) in [("m", "h1 bin/migrate"), ("m-fix", "h1 before_migrate")] {
+        fixture.failing_action = failing_action;
         fixture.ask(WEB, push_with(of_generation(id, 1, 1), &[], true));
     }
     let remedies = remedies(&fixture);
@@ -73,7 +73,7 @@ fn failed_backup_of_a_fix_advises_resume_not_abort() {
 }
 
 #[test]
-fn after_restore_only_push_brings_later_releases_back() {
+fn releases_newer_than_a_restore_must_migrate_again() {
     for (generation, hotfix) in [(1, "m-fix"), (1, "fix"), (0, "m-fix"), (0, "fix")] {
         let mut fixture = Fixture::new();
         fixture.enrol(1, WEB, true);
@@ -83,11 +83,11 @@ fn after_restore_only_push_brings_later_releases_back() {
             fixture.ask(WEB, push(of_generation(id, generation, generation)));
         }
         fixture.ask(WEB, Request::RecordRestore { backup: backups(&fixture)[0].id });
-        assert!(remedies(&fixture).contains(&Remedy::RollBack(plain("a").id, name(WEB))));
+        assert!(remedies(&fixture).contains(&Remedy::RollBack(plain_release("a").id, name(WEB))));
         assert_eq!(fixture.enrol(4, WEB, true), "");
-        fixture.refusal(WEB, Request::Restart);
-        fixture.refusal(WEB, push(of_generation("last", generation, generation)));
-        fixture.refusal(WEB, Request::Revert(Revert { to: Some(plain(hotfix).id), ..Revert::default() }));
+        fixture.expect_refusal(WEB, Request::Restart);
+        fixture.expect_refusal(WEB, push(of_generation("last", generation, generation)));
+        fixture.expect_refusal(WEB, Request::Revert(Revert { to: Some(plain_release(hotfix).id), ..Revert::default() }));
         assert_eq!(fixture.ask(WEB, revert()), "h1 a, h4 a, h2 a");
         assert!(fixture.ask(WEB, breaking).contains("bin/migrate"));
     }
@@ -99,19 +99,19 @@ fn explicit_start_migrates_a_restored_database_again() {
     fixture.ask(WEB, push(schema(1, 0)));
     fixture.ask(WEB, Request::Stop);
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-    assert_eq!(remedies(&fixture), [Remedy::RollBack(plain("a").id, name(WEB))]);
+    assert_eq!(remedies(&fixture), [Remedy::RollBack(plain_release("a").id, name(WEB))]);
     assert!(fixture.ask(WEB, Request::Start).ends_with("h1 bin/migrate, h1 m1, h2 m1"));
 }
 
 #[test]
 fn contract_stays_due_after_a_rollback() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("m1")));
-    assert!(warnings(&fixture, &plain("a")).contains("cancelled for now"));
+    fixture.ask(WEB, push(contract_release("m1")));
+    assert!(warnings(&fixture, &plain_release("a")).contains("cancelled for now"));
     assert!(warnings(&fixture, &of_generation("b", 1, 0)).contains("has no bin/contract"));
     fixture.ask(WEB, revert());
-    assert!(fixture.refusal(WEB, push_with(schema(2, 1), &[], true)).to_string().contains("has never run"));
-    fixture.ask(WEB, push(contracting("m1")));
+    assert!(fixture.expect_refusal(WEB, push_with(schema(2, 1), &[], true)).to_string().contains("has never run"));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture.ask(WEB, push(schema(2, 1)));
     assert_eq!(fixture.ask(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");
 }
@@ -119,7 +119,7 @@ fn contract_stays_due_after_a_rollback() {
 #[test]
 fn changed_contract_of_same_generation_is_reported() {
     let with_digest = |id, digest| {
-        let mut release = contracting(id);
+        let mut release = contract_release(id);
         release.schema.as_mut().unwrap().contract_digest = ContractDigest(Some(digest));
         release
     };
@@ -135,68 +135,68 @@ fn changed_contract_of_same_generation_is_reported() {
 fn first_migration_without_a_backup_host_is_reported() {
     let mut fixture = Fixture::new();
     fixture.enrol(2, WEB, true);
-    assert!(!warnings(&fixture, &plain("m")).contains("backup"));
+    assert!(!warnings(&fixture, &plain_release("m")).contains("backup"));
     fixture.harness.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
-    assert!(warnings(&fixture, &plain("m")).contains("without a backup"));
-    fixture.ask(WEB, push(plain("m")));
-    assert!(!warnings(&fixture, &plain("m2")).contains("backup"));
+    assert!(warnings(&fixture, &plain_release("m")).contains("without a backup"));
+    fixture.ask(WEB, push(plain_release("m")));
+    assert!(!warnings(&fixture, &plain_release("m2")).contains("backup"));
 }
 
 #[test]
-fn migration_for_one_of_two_services_names_joint_push() {
-    assert!(warnings(&Fixture::new(), &plain("m")).contains("--service web --service worker"));
-    assert!(!warnings(&Fixture::new(), &plain("b")).contains("worker"));
-    assert!(!warnings(&Fixture::partners(), &plain("m")).contains("worker"));
+fn migrating_one_service_suggests_a_joint_push() {
+    assert!(warnings(&Fixture::new(), &plain_release("m")).contains("--service web --service worker"));
+    assert!(!warnings(&Fixture::new(), &plain_release("b")).contains("worker"));
+    assert!(!warnings(&Fixture::partners(), &plain_release("m")).contains("worker"));
 }
 
 #[test]
 fn short_soak_warns_without_other_health_checks() {
     let mut fixture = Fixture::new();
-    assert!(warnings(&fixture, &plain("b")).contains("only a soak of 5"));
+    assert!(warnings(&fixture, &plain_release("b")).contains("only a soak of 5"));
     let mut notifying = enrolment(1, WEB, false);
     notifying.declares.values_mut().for_each(|declaration| declaration.notifies = true);
     fixture.harness.apply(Act::Enrol(notifying));
-    assert_eq!(warnings(&fixture, &plain("b")), "");
+    assert_eq!(warnings(&fixture, &plain_release("b")), "");
 }
 
 #[test]
 fn one_request_retries_failed_migration_for_all_services() {
     for downtime in [false, true] {
         let mut fixture = Fixture::new();
-        let retry = Request::RetryMigration { release: plain("m").id };
-        fixture.fails = "h1 bin/migrate";
-        fixture.ask(WEB, push_with(plain("m"), &[WORKER], downtime));
+        let retry = Request::RetryMigration { release: plain_release("m").id };
+        fixture.failing_action = "h1 bin/migrate";
+        fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], downtime));
         assert_eq!(fixture.ask(WEB, retry.clone()), "h1 bin/migrate");
-        fixture.fails = "";
+        fixture.failing_action = "";
         assert_eq!(fixture.ask(WORKER, retry.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
-        fixture.refusal(WEB, retry);
+        fixture.expect_refusal(WEB, retry);
     }
 }
 
 #[test]
 fn retry_does_not_replace_a_newer_release() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain("m"), &[WORKER], false));
-    fixture.ask(WORKER, push(plain("b")));
-    fixture.refusal(WEB, Request::RetryMigration { release: plain("m").id });
+    fixture.failing_action = "h1 bin/migrate";
+    fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
+    fixture.ask(WORKER, push(plain_release("b")));
+    fixture.expect_refusal(WEB, Request::RetryMigration { release: plain_release("m").id });
 }
 
 #[test]
 fn operator_can_skip_a_failed_migration() {
     for downtime in [false, true] {
         let mut fixture = Fixture::new();
-        fixture.fails = "h1 bin/migrate";
-        fixture.ask(WEB, push_with(plain("m"), &[], downtime));
+        fixture.failing_action = "h1 bin/migrate";
+        fixture.ask(WEB, push_with(plain_release("m"), &[], downtime));
         let resumed = fixture.ask(WEB, resolve("m", Verdict::Succeeded));
-        assert_eq!(if downtime { resumed } else { fixture.ask(WEB, push(plain("m"))) }, "h1 m, h2 m");
+        assert_eq!(if downtime { resumed } else { fixture.ask(WEB, push(plain_release("m"))) }, "h1 m, h2 m");
     }
 }
 
 #[test]
 fn restart_takes_over_a_host_that_gets_stuck_later() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 a";
+    fixture.hanging_action = "h1 a";
     fixture.ask(WEB, Request::Restart);
     let fence = fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].change.as_ref().unwrap().fence;
     let failure =
@@ -207,7 +207,7 @@ fn restart_takes_over_a_host_that_gets_stuck_later() {
     fixture.report(1, Report::Stuck { fence, failure });
     fixture.run();
     fixture.harness.silent.clear();
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h1 a, h2 a");
 }
 
@@ -216,7 +216,7 @@ fn restore_of_a_later_backup_corrects_an_earlier_one() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
     for id in ["m1", "m2"] {
-        fixture.ask(WEB, push_with(plain(id), &[], true));
+        fixture.ask(WEB, push_with(plain_release(id), &[], true));
     }
     fixture.ask(WEB, Request::Stop);
     for backup in backups(&fixture) {
@@ -229,18 +229,18 @@ fn restore_of_a_later_backup_corrects_an_earlier_one() {
 fn advice_names_newer_backup_after_harmless_failure() {
     let mut fixture = Fixture::new();
     fixture.enrol(1, WEB, true);
-    fixture.fails = "h1 bin/migrate";
-    fixture.ask(WEB, push(plain("m")));
+    fixture.failing_action = "h1 bin/migrate";
+    fixture.ask(WEB, push(plain_release("m")));
     fixture.ask(WEB, push_with(schema(1, 1), &[], true));
     let advice = fixture.harness.holds[0].0.ends_when().to_string();
     assert!(advice.contains(&format!("backup {} from", backups(&fixture)[1].id)), "{advice}");
 }
 
 #[test]
-fn only_an_operator_can_migrate_to_end_a_restore_stop() {
+fn migrating_while_stopped_for_restore_needs_an_operator() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, push(schema(1, 0)));
-    fixture.ask(WEB, Request::Quarantine { release: plain("a").id });
+    fixture.ask(WEB, Request::Quarantine { release: plain_release("a").id });
     fixture.ask(WEB, Request::Stop);
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     for is_operator in [false, true] {
@@ -253,10 +253,10 @@ fn only_an_operator_can_migrate_to_end_a_restore_stop() {
 #[test]
 fn schema_set_or_new_backup_clears_the_restore_record() {
     let set_schema = Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false };
-    for request in [set_schema, push(plain("m2"))] {
+    for request in [set_schema, push(plain_release("m2"))] {
         let mut fixture = Fixture::new();
         fixture.enrol(1, WEB, true);
-        fixture.ask(WEB, push(plain("m1")));
+        fixture.ask(WEB, push(plain_release("m1")));
         let backup = backups(&fixture)[0].id;
         fixture.ask(WEB, Request::RecordRestore { backup });
         assert_eq!(fixture.service(WEB).database.history.restored, Some(backup));

@@ -6,10 +6,10 @@ use crate::definition::{Definition, ServiceDefinition};
 #[test]
 fn joint_push_migrates_once_and_rolls_in_order() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h2 m";
-    assert_eq!(fixture.ask(WORKER, push_with(plain("m"), &[WEB], false)), "h3 bin/migrate, h3 m, h1 m");
+    fixture.hanging_action = "h2 m";
+    assert_eq!(fixture.ask(WORKER, push_with(plain_release("m"), &[WEB], false)), "h3 bin/migrate, h3 m, h1 m");
     assert_eq!(fixture.phase(WORKER), "rolling");
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["completed"; 2]);
     assert_eq!(fixture.service(WEB).database.partners, [name(WORKER)]);
@@ -18,8 +18,8 @@ fn joint_push_migrates_once_and_rolls_in_order() {
 #[test]
 fn failure_rolls_all_back_and_quarantines_in_one_service() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h3 b";
-    assert_eq!(fixture.ask(WEB, push_with(plain("b"), &[WORKER], false)), "h1 b, h2 b, h3 b, h1 a, h2 a");
+    fixture.failing_action = "h3 b";
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b, h1 a, h2 a");
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
     assert_eq!([WEB, WORKER].map(|it| fixture.service(it).quarantine.len()), [0, 1]);
 }
@@ -27,20 +27,20 @@ fn failure_rolls_all_back_and_quarantines_in_one_service() {
 #[test]
 fn joint_push_halts_if_the_floor_forbids_rollback() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h3 m1";
+    fixture.failing_action = "h3 m1";
     assert_eq!(
         fixture.ask(WEB, push_with(schema(1, 1), &[WORKER], true)),
         "h1 stops, h2 stops, h3 stops, h1 bin/migrate, h1 m1, h2 m1, h3 m1"
     );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolling", "halted"]);
-    assert_eq!(fixture.ask(WEB, push_with(contracting("fix"), &[WORKER], false)), "h1 fix, h2 fix, h3 fix");
+    assert_eq!(fixture.ask(WEB, push_with(contract_release("fix"), &[WORKER], false)), "h1 fix, h2 fix, h3 fix");
 }
 
 #[test]
 fn joint_push_is_accepted_for_all_services_or_none() {
     let mut fixture = Fixture::new();
     for (other, word) in [(WEB, "not now"), ("nothing", "unknown service")] {
-        assert_eq!(fixture.refusal(WEB, push_with(plain("m"), &[other], false)).word(), word);
+        assert_eq!(fixture.expect_refusal(WEB, push_with(plain_release("m"), &[other], false)).word(), word);
     }
 }
 
@@ -48,8 +48,8 @@ fn joint_push_is_accepted_for_all_services_or_none() {
 fn resume_and_abort_apply_to_all() {
     let mut fixture = Fixture::new();
     fixture.enrol(3, WORKER, true);
-    fixture.fails = "h3 before_migrate";
-    fixture.ask(WEB, push_with(plain("m"), &[WORKER], false));
+    fixture.failing_action = "h3 before_migrate";
+    fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
     assert_eq!(fixture.ask(WEB, Request::Resume), "h3 before_migrate");
     fixture.ask(WEB, ABORT);
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["aborted"; 2]);
@@ -58,19 +58,19 @@ fn resume_and_abort_apply_to_all() {
 #[test]
 fn single_push_queues_behind_a_joint_push() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h3 b";
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
-    assert_eq!(fixture.ask(WEB, push(plain("c"))), "");
-    fixture.hangs = "";
+    fixture.hanging_action = "h3 b";
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    assert_eq!(fixture.ask(WEB, push(plain_release("c"))), "");
+    fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h3 b, h1 c, h2 c");
 }
 
 #[test]
 fn rollback_overtakes_a_frozen_joint_push() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h3 b";
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
-    assert_eq!(fixture.ask(WEB, push(plain("a"))), "");
+    fixture.hanging_action = "h3 b";
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
+    assert_eq!(fixture.ask(WEB, push(plain_release("a"))), "");
     fixture.harness.apply(Act::Freeze { by: Operator::new("olga", "an incident") });
     assert_eq!(fixture.run(), "h1 a, h2 a");
     assert_eq!(fixture.phase(WEB), "completed");
@@ -82,7 +82,7 @@ fn each_preview_has_its_own_waves_and_shared_migration() {
     let mut fixture = Fixture::new();
     fixture.enrol(3, WORKER, true);
     for downtime in [false, true] {
-        let previews = fixture.preview(&plain("m"), &[WORKER], downtime).unwrap();
+        let previews = fixture.preview(&plain_release("m"), &[WORKER], downtime).unwrap();
         assert_eq!(previews.iter().map(|it| it.ahead.waves.len()).collect::<Vec<_>>(), [2, 1]);
         for Preview { ahead, holds, .. } in previews {
             assert_eq!((ahead.downtime, ahead.end, holds), (downtime, End::Over(Outcome::Completed), vec![]));
@@ -98,8 +98,8 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
     let provenance = Provenance::default();
     let options = PushOptions::default();
     for (mut fixture, request) in [
-        (Fixture::new(), push_with(plain("m"), &[WEB], false)),
-        (Fixture::partners(), Request::Push { release: plain("b"), policy, provenance, options }),
+        (Fixture::new(), push_with(plain_release("m"), &[WEB], false)),
+        (Fixture::partners(), Request::Push { release: plain_release("b"), policy, provenance, options }),
     ] {
         fixture.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
         let reply = fixture.harness.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
@@ -113,26 +113,26 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
 #[test]
 fn newer_joint_push_supersedes_without_rollback() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 b";
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    fixture.hanging_action = "h1 b";
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
     let older = fixture.service(WEB).active.unwrap();
-    fixture.ask(WEB, push_with(plain("c"), &[WORKER], false));
+    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
     let newer = fixture.service(WEB).active.unwrap();
     for service in [WEB, WORKER] {
         assert_eq!(fixture.service(service).rollouts[&older].outcome(), Some(&Outcome::Superseded { by: newer }));
     }
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h1 b, h2 c, h1 c, h3 c");
 }
 
 #[test]
 fn joint_push_supersedes_only_once_fully_staged() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 b";
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    fixture.hanging_action = "h1 b";
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
     let older = fixture.service(WEB).active;
     fixture.harness.silent.insert(h(3));
-    fixture.ask(WEB, push_with(plain("c"), &[WORKER], false));
+    fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
     assert_eq!([WEB, WORKER].map(|it| fixture.service(it).active), [older; 2]);
     fixture.assert_held("other_service");
 }
@@ -140,11 +140,11 @@ fn joint_push_supersedes_only_once_fully_staged() {
 #[test]
 fn only_the_newest_joint_push_stays_queued() {
     let mut fixture = Fixture::new();
-    fixture.hangs = "h1 bin/migrate";
+    fixture.hanging_action = "h1 bin/migrate";
     for release in ["m1", "m2", "m3"] {
-        fixture.ask(WEB, push_with(plain(release), &[WORKER], false));
+        fixture.ask(WEB, push_with(plain_release(release), &[WORKER], false));
     }
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     let log = fixture.run();
     assert!(
         log.ends_with("h1 m3, h2 m3, h3 m3") && !log.contains("m2") && log.matches("migrate").count() == 2,
@@ -153,13 +153,13 @@ fn only_the_newest_joint_push_stays_queued() {
 }
 
 #[test]
-fn free_service_waits_for_one_that_is_busy() {
+fn joint_push_waits_while_one_service_is_busy() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h3 bin/migrate";
-    fixture.ask(WORKER, push(plain("m1")));
-    assert_eq!(fixture.ask(WEB, push_with(plain("m2"), &[WORKER], false)), "");
+    fixture.hanging_action = "h3 bin/migrate";
+    fixture.ask(WORKER, push(plain_release("m1")));
+    assert_eq!(fixture.ask(WEB, push_with(plain_release("m2"), &[WORKER], false)), "");
     // A push to one service takes its place in that queue, which ends it in both.
-    fixture.ask(WORKER, push(plain("c")));
+    fixture.ask(WORKER, push(plain_release("c")));
     let last = fixture.service(WEB).rollouts.values().last().unwrap();
     assert!(matches!(last.outcome(), Some(Outcome::Superseded { .. })), "{last:?}");
 }
@@ -169,8 +169,8 @@ fn joint_push_replaces_a_blocked_single_push() {
     let mut fixture = Fixture::partners();
     fixture.ask(WEB, set_policy(|it| it.downtime = true));
     fixture.ask(WORKER, set_policy(|it| (it.downtime, it.schema_of) = (true, Some(name(WEB)))));
-    assert_eq!(fixture.ask(WEB, push(plain("m"))), "");
-    let log = fixture.ask(WEB, push_with(plain("m"), &[WORKER], false));
+    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "");
+    let log = fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
     assert!(log.ends_with("h3 m"), "{log}");
 }
 
@@ -178,10 +178,10 @@ fn joint_push_replaces_a_blocked_single_push() {
 fn aborting_a_half_queued_push_spares_the_active_one() {
     let mut fixture = Fixture::new();
     fixture.enrol(4, "cron", false);
-    fixture.hangs = "h4 b";
-    fixture.ask("cron", push(plain("b")));
+    fixture.hanging_action = "h4 b";
+    fixture.ask("cron", push(plain_release("b")));
     let first = fixture.service("cron").active;
-    fixture.harness.ask(&name(WEB), push_with(plain("c"), &["cron"], false));
+    fixture.harness.ask(&name(WEB), push_with(plain_release("c"), &["cron"], false));
     fixture.ask(WEB, ABORT);
     assert_eq!((fixture.service("cron").active, fixture.service("cron").next), (first, None));
 }
@@ -202,7 +202,7 @@ fn channel_pushes_to_defined_services_that_follow_it() {
     };
     let definition = Definition { services: [WEB, WORKER, "cron"].map(defined).into(), ..Default::default() };
     let found = Found::Release {
-        release: Release { definition: Some(definition.into()), ..plain("m") },
+        release: Release { definition: Some(definition.into()), ..plain_release("m") },
         provenance: Default::default(),
     };
     let follow =

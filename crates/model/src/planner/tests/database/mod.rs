@@ -42,7 +42,7 @@ fn name(service: &str) -> ServiceName {
 }
 
 /// A release without `[schema]`. It has a migration if its name starts with `m`.
-fn plain(id: &str) -> Release {
+fn plain_release(id: &str) -> Release {
     Release {
         id: id.parse().unwrap(),
         source: format!("/store/{id}"),
@@ -57,15 +57,15 @@ fn plain(id: &str) -> Release {
 fn schema(generation: u32, tolerates: u32) -> Release {
     Release {
         schema: Some(Schema { generation, tolerates, contracts: false, ..Default::default() }),
-        ..plain(&format!("m{generation}"))
+        ..plain_release(&format!("m{generation}"))
     }
 }
 
 /// A release of generation 1 with a contract.
-fn contracting(id: &str) -> Release {
+fn contract_release(id: &str) -> Release {
     Release {
         schema: Some(Schema { generation: 1, tolerates: 0, contracts: true, ..Default::default() }),
-        ..plain(id)
+        ..plain_release(id)
     }
 }
 
@@ -79,7 +79,7 @@ fn push(release: Release) -> Request {
 }
 
 fn resolve(release: &str, verdict: Verdict) -> Request {
-    Request::ResolveMigration { release: plain(release).id, verdict }
+    Request::ResolveMigration { release: plain_release(release).id, verdict }
 }
 
 fn set_policy(edit: impl FnOnce(&mut Policy)) -> Request {
@@ -119,20 +119,20 @@ struct Fixture {
     /// The hosts' actions since the last request.
     log: Vec<String>,
     /// The action that fails, as written in `log`.
-    fails: &'static str,
+    failing_action: &'static str,
     /// The action that hangs, as written in `log`.
-    hangs: &'static str,
+    hanging_action: &'static str,
 }
 
 impl Fixture {
     /// `web` on h1 and h2, and `worker` on h3. All run `a`.
     fn new() -> Self {
-        let mut fixture = Self { harness: Harness::new(), log: Vec::new(), fails: "", hangs: "" };
+        let mut fixture = Self { harness: Harness::new(), log: Vec::new(), failing_action: "", hanging_action: "" };
         for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
             fixture.enrol(host, service, false);
         }
         for service in [WEB, WORKER] {
-            fixture.ask(service, push(plain("a")));
+            fixture.ask(service, push(plain_release("a")));
         }
         fixture
     }
@@ -157,7 +157,7 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn refusal(&mut self, service: &str, request: Request) -> Refusal {
+    fn expect_refusal(&mut self, service: &str, request: Request) -> Refusal {
         let before = self.harness.fleet.services.clone();
         let Reply::Refused(refusal) = self.harness.ask(&name(service), request) else {
             panic!("expected a refusal")
@@ -241,7 +241,7 @@ impl Fixture {
 
     /// Whether the work succeeds; `None` while it hangs.
     fn work(&mut self, line: String) -> Option<bool> {
-        let succeeds = (line != self.hangs).then_some(line != self.fails)?;
+        let succeeds = (line != self.hanging_action).then_some(line != self.failing_action)?;
         self.log.push(line);
         Some(succeeds)
     }
@@ -294,6 +294,6 @@ impl Fixture {
             service: name(WEB),
             report: Report::MigrationEnded { fence, end, tail: "".into() },
         });
-        self.hangs = "";
+        self.hanging_action = "";
     }
 }

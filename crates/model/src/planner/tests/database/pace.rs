@@ -8,10 +8,10 @@ use crate::{
     policy::AfterCanary,
 };
 
-const OWN: &str = Declaration::OWN_BALANCER;
+const OWN_BALANCER: &str = Declaration::OWN_BALANCER;
 
 /// A release with a soak of 15 s. The policy's is 5 s.
-fn slow(id: &str) -> Release {
+fn long_soak_release(id: &str) -> Release {
     let service = |service| ServiceDefinition {
         name: name(service),
         line: 1,
@@ -19,7 +19,7 @@ fn slow(id: &str) -> Release {
         soak: Duration::from_secs(15),
     };
     let definition = Definition { services: [WEB, WORKER].map(service).into(), ..Default::default() };
-    Release { definition: Some(Arc::new(definition)), ..plain(id) }
+    Release { definition: Some(Arc::new(definition)), ..plain_release(id) }
 }
 
 fn rollback(urgent: bool) -> Request {
@@ -28,7 +28,7 @@ fn rollback(urgent: bool) -> Request {
 
 impl Fixture {
     /// `web` with a second port on h1, h2 and h4, and `worker` on h3 and h5. All run `b`.
-    fn fast(balancer: &str) -> Self {
+    fn with_second_ports(balancer: &str) -> Self {
         let mut fixture = Self::new();
         for host in [1, 2, 4] {
             let mut enrolment = enrolment(host, WEB, false);
@@ -42,7 +42,7 @@ impl Fixture {
         for host in [1, 2, 4] {
             fixture.report(host, Report::Overlap(Overlap { port: Some(81), ..Overlap::default() }));
         }
-        fixture.turns(push_with(slow("b"), &[WORKER], false));
+        fixture.turns(push_with(long_soak_release("b"), &[WORKER], false));
         fixture
     }
 
@@ -96,15 +96,15 @@ impl Fixture {
 
 #[test]
 fn hosts_change_together_after_canary_and_in_rollback() {
-    let mut fixture = Fixture::fast(OWN);
-    assert_eq!(fixture.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
+    assert_eq!(fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
     assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
     assert_eq!(fixture.turns(Request::Restart), "h1:15, h2:0 h4:0");
 }
 
 #[test]
 fn wave_size_limits_a_rollback() {
-    let mut fixture = Fixture::fast(OWN);
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     let limited = |policy: &mut crate::Policy| {
         policy.after_canary = AfterCanary::Together;
         policy.wave = 2.try_into().ok();
@@ -115,31 +115,31 @@ fn wave_size_limits_a_rollback() {
 
 #[test]
 fn target_groups_keep_the_soak_of_the_policy() {
-    let mut fixture = Fixture::fast("arn");
-    assert_eq!(fixture.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
+    let mut fixture = Fixture::with_second_ports("arn");
+    assert_eq!(fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
     assert_eq!(fixture.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
 }
 
 #[test]
-fn host_that_stops_first_waits_for_a_slot() {
-    let mut fixture = Fixture::fast(OWN);
+fn host_without_a_second_port_waits_for_a_slot() {
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.report(2, Report::Overlap(Overlap::default()));
-    assert_eq!(fixture.turns(push(slow("c"))), "h1:15, h4:0, h2:5");
+    assert_eq!(fixture.turns(push(long_soak_release("c"))), "h1:15, h4:0, h2:5");
 }
 
 #[test]
 fn urgent_rollback_keeps_the_capacity_limit() {
-    let mut fixture = Fixture::fast(OWN);
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.ask(WEB, set_policy(|_| ()));
     assert_eq!(fixture.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
     assert_eq!([WEB, WORKER].map(|service| fixture.phase(service)), ["completed"; 2]);
-    let forward = Revert { to: Some(plain("b").id), urgent: true, ..Revert::default() };
-    assert_eq!(fixture.refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
+    let forward = Revert { to: Some(plain_release("b").id), urgent: true, ..Revert::default() };
+    assert_eq!(fixture.expect_refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
 }
 
 #[test]
 fn rollback_in_progress_can_become_urgent() {
-    let mut fixture = Fixture::fast(OWN);
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.ask(WEB, set_policy(|_| ()));
     fixture.harness.ask(&name(WEB), rollback(false));
     assert_eq!(fixture.grants()[0].2.policy.soak, Duration::from_secs(5));
@@ -148,7 +148,7 @@ fn rollback_in_progress_can_become_urgent() {
 
 #[test]
 fn grant_without_budget_cannot_drain() {
-    let mut fixture = Fixture::fast(OWN);
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.harness.ask(&name(WEB), rollback(false));
     let (host, service, assigned) = fixture.grants().remove(0);
     let fence = assigned.change.unwrap().fence;
@@ -161,7 +161,7 @@ fn first_policy_applies_only_to_a_new_service() {
     let first = |seconds| Request::SetFirstPolicy {
         policy: crate::Policy { soak: Duration::from_secs(seconds), ..Default::default() },
     };
-    let mut fixture = Fixture::fast(OWN);
+    let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
     fixture.ask(WEB, Request::SetPolicy { policy: Default::default() });
     fixture.ask(WEB, first(1));
     assert_eq!(fixture.harness.fleet.services[&name(WEB)].policy, Default::default());
@@ -179,6 +179,6 @@ fn new_requests_need_level_5() {
     let together = set_policy(|it| it.after_canary = AfterCanary::Together);
     let first_policy = Request::SetFirstPolicy { policy: Default::default() };
     for request in [rollback(true), with_secrets, together, first_policy] {
-        assert!(fixture.refusal(WEB, request).to_string().contains("fleet level 5"));
+        assert!(fixture.expect_refusal(WEB, request).to_string().contains("fleet level 5"));
     }
 }

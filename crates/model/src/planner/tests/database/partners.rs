@@ -5,37 +5,37 @@ use super::*;
 #[test]
 fn partners_share_the_migration_lock_and_result() {
     let mut fixture = Fixture::partners();
-    fixture.hangs = "h1 bin/migrate";
-    fixture.ask(WEB, push(plain("m")));
-    assert_eq!(fixture.ask(WORKER, push(plain("m"))), "");
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.ask(WEB, push(plain_release("m")));
+    assert_eq!(fixture.ask(WORKER, push(plain_release("m"))), "");
     fixture.assert_held("other_service");
     fixture.end_task(MigrationEnd::Unknown { reason: "reboot".into() });
     assert_eq!(fixture.ask(WORKER, resolve("m", Verdict::Succeeded)), "h1 m, h3 m, h2 m");
 }
 
 #[test]
-fn failed_migration_counts_for_all() {
+fn failed_migration_quarantines_for_all_partners() {
     let mut fixture = Fixture::partners();
-    fixture.fails = "h1 bin/migrate";
-    fixture.ask(WEB, push(plain("m")));
-    assert_eq!(fixture.refusal(WORKER, push(plain("m"))).word(), "quarantined");
+    fixture.failing_action = "h1 bin/migrate";
+    fixture.ask(WEB, push(plain_release("m")));
+    assert_eq!(fixture.expect_refusal(WORKER, push(plain_release("m"))).word(), "quarantined");
 }
 
 #[test]
-fn contract_waits_for_all_and_binds_all() {
+fn contract_waits_for_partners_and_raises_their_floor() {
     let mut fixture = Fixture::partners();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     assert_eq!(fixture.ask(WORKER, Request::Contract), "");
-    assert_eq!(fixture.ask(WORKER, push(contracting("m1"))), "h3 m1, h1 bin/contract");
-    assert_eq!(fixture.refusal(WORKER, Request::Rollback).word(), "below floor");
+    assert_eq!(fixture.ask(WORKER, push(contract_release("m1"))), "h3 m1, h1 bin/contract");
+    assert_eq!(fixture.expect_refusal(WORKER, Request::Rollback).word(), "below floor");
 }
 
 #[test]
 fn downtime_key_holds_the_migration_of_a_partner() {
     let mut fixture = Fixture::partners();
     fixture.ask(WEB, set_policy(|it| it.downtime = true));
-    assert_eq!(fixture.ask(WORKER, push(plain("m"))), "");
-    assert!(fixture.ask(WEB, push(plain("m"))).starts_with("h1 stops, h2 stops, h3 stops, h1 bin/migrate"));
+    assert_eq!(fixture.ask(WORKER, push(plain_release("m"))), "");
+    assert!(fixture.ask(WEB, push(plain_release("m"))).starts_with("h1 stops, h2 stops, h3 stops, h1 bin/migrate"));
 }
 
 #[test]
@@ -51,5 +51,5 @@ fn service_leaves_a_database_by_naming_itself() {
 fn service_with_code_below_the_floor_cannot_join() {
     let mut fixture = Fixture::new();
     fixture.ask(WEB, push_with(schema(1, 1), &[], true));
-    fixture.refusal(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
+    fixture.expect_refusal(WORKER, set_policy(|it| it.schema_of = Some(name(WEB))));
 }

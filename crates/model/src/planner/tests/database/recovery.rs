@@ -22,11 +22,11 @@ fn recover(fixture: &mut Fixture) {
 #[test]
 fn pending_contract_needs_a_verdict_after_recovery() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     recover(&mut fixture);
     assert_eq!(fixture.wait(100_000), "");
     fixture.assert_held("contract_failed");
-    assert_eq!(fixture.refusal(WEB, Request::Rollback).word(), "below floor");
+    assert_eq!(fixture.expect_refusal(WEB, Request::Rollback).word(), "below floor");
     fixture.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     assert_eq!(fixture.ask(WEB, Request::Rollback), "h1 a, h2 a");
 }
@@ -43,10 +43,10 @@ fn host_that_runs_newer_code_raises_the_floor() {
 #[test]
 fn running_a_rolled_back_release_raises_the_floor() {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push(contracting("m1")));
+    fixture.ask(WEB, push(contract_release("m1")));
     fixture.ask(WEB, Request::Rollback);
     recover(&mut fixture);
-    fixture.report(1, Report::Runs { release: Some(contracting("m1")) });
+    fixture.report(1, Report::Runs { release: Some(contract_release("m1")) });
     assert_eq!(fixture.run(), "");
     assert_eq!(fixture.floor(), 1);
 }

@@ -18,7 +18,7 @@ fn edit_policy(fixture: &mut Fixture, service: &str, edit: impl FnOnce(&mut Poli
 
 fn push_enabling_downtime(fixture: &Fixture, service: &str) -> Request {
     Request::Push {
-        release: plain("b"),
+        release: plain_release("b"),
         policy: Some(Policy { downtime: true, ..fixture.service(service).policy.clone() }),
         provenance: Provenance::default(),
         options: PushOptions::default(),
@@ -30,7 +30,7 @@ fn removed_partner_causes_no_downtime() {
     let mut fixture = Fixture::partners();
     edit_policy(&mut fixture, WORKER, |it| it.downtime = true);
     remove_worker(&mut fixture);
-    assert_eq!(fixture.ask(WEB, push(plain("m"))), "h1 bin/migrate, h1 m, h2 m");
+    assert_eq!(fixture.ask(WEB, push(plain_release("m"))), "h1 bin/migrate, h1 m, h2 m");
 }
 
 #[test]
@@ -38,13 +38,13 @@ fn removed_partners_gates_need_no_operator() {
     let mut fixture = Fixture::partners();
     edit_policy(&mut fixture, WORKER, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     let request = push_enabling_downtime(&fixture, WEB);
-    assert_eq!(fixture.refusal(WEB, request.clone()).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal(WEB, request.clone()).word(), "not allowed");
     remove_worker(&mut fixture);
     assert_eq!(fixture.ask(WEB, request), "h1 b, h2 b");
 }
 
 #[test]
-fn removed_partners_downtime_does_not_hide_a_new_one() {
+fn enabling_downtime_needs_operator_despite_removed_partner() {
     let mut fixture = Fixture::partners();
     fixture.enrol(4, "mailer", false);
     edit_policy(&mut fixture, "mailer", |it| it.schema_of = Some(name(WEB)));
@@ -52,16 +52,16 @@ fn removed_partners_downtime_does_not_hide_a_new_one() {
     edit_policy(&mut fixture, WEB, |it| it.alarms = vec![alarm("up", AlarmAction::Halt)]);
     remove_worker(&mut fixture);
     let request = push_enabling_downtime(&fixture, "mailer");
-    assert_eq!(fixture.refusal("mailer", request).word(), "not allowed");
+    assert_eq!(fixture.expect_refusal("mailer", request).word(), "not allowed");
 }
 
 #[test]
 fn migration_retry_skips_a_removed_partner() {
     let mut fixture = Fixture::new();
-    fixture.fails = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain("m"), &[WORKER], false));
+    fixture.failing_action = "h1 bin/migrate";
+    fixture.ask(WEB, push_with(plain_release("m"), &[WORKER], false));
     remove_worker(&mut fixture);
-    fixture.fails = "";
-    let retry = Request::RetryMigration { release: plain("m").id };
+    fixture.failing_action = "";
+    let retry = Request::RetryMigration { release: plain_release("m").id };
     assert_eq!(fixture.ask(WEB, retry), "h1 bin/migrate, h1 m, h2 m");
 }

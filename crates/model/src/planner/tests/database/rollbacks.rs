@@ -10,17 +10,17 @@ fn joint_revert() -> Request {
     Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() })
 }
 
-fn on_b() -> Fixture {
+fn running_b() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false));
     fixture
 }
 
 #[test]
 fn joint_rollback_changes_all_services_or_none() {
-    let mut fixture = on_b();
+    let mut fixture = running_b();
     fixture.ask(WORKER, Request::Stop);
-    assert_eq!(fixture.refusal(WEB, joint_revert()).word(), "stopped");
+    assert_eq!(fixture.expect_refusal(WEB, joint_revert()).word(), "stopped");
     fixture.ask(WORKER, Request::Start);
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     assert_eq!(fixture.ask(WEB, joint_revert()), "h1 a, h2 a, h3 a");
@@ -28,13 +28,13 @@ fn joint_rollback_changes_all_services_or_none() {
 
 #[test]
 fn fix_replaces_only_its_own_stalled_rollback() {
-    let mut fixture = on_b();
+    let mut fixture = running_b();
     fixture.harness.ask(&name(WEB), joint_revert());
-    fixture.report(1, Report::NotStaged { release: plain("a").id, reason: "no host has it".into() });
+    fixture.report(1, Report::NotStaged { release: plain_release("a").id, reason: "no host has it".into() });
     fixture.harness.silent.insert(h(1));
-    assert_eq!(fixture.ask(WEB, push(plain("b"))), "", "a retry does not count as a fix");
-    fixture.ask(WEB, push(plain("c")));
-    fixture.report(1, Report::Staged { release: plain("c").id });
+    assert_eq!(fixture.ask(WEB, push(plain_release("b"))), "", "a retry does not count as a fix");
+    fixture.ask(WEB, push(plain_release("c")));
+    fixture.report(1, Report::Staged { release: plain_release("c").id });
     assert_eq!(fixture.run(), "h3 a");
     fixture.harness.silent.clear();
     assert_eq!(fixture.run(), "h1 c, h2 c");
@@ -42,13 +42,13 @@ fn fix_replaces_only_its_own_stalled_rollback() {
 
 #[test]
 fn undo_does_not_overwrite_the_push_that_causes_it() {
-    let mut fixture = on_b();
-    fixture.hangs = "h1 c";
-    fixture.ask(WORKER, push_with(plain("c"), &[WEB], false));
-    fixture.ask(WEB, push(plain("a")));
+    let mut fixture = running_b();
+    fixture.hanging_action = "h1 c";
+    fixture.ask(WORKER, push_with(plain_release("c"), &[WEB], false));
+    fixture.ask(WEB, push(plain_release("a")));
     let policy = Some(Policy { gates: vec![approval(GatePoint::Start)], ..Policy::default() });
     let request = Request::Push {
-        release: plain("d"),
+        release: plain_release("d"),
         policy,
         provenance: Provenance::default(),
         options: PushOptions::default(),
@@ -57,22 +57,22 @@ fn undo_does_not_overwrite_the_push_that_causes_it() {
     let reply = fixture.harness.apply(Act::Ask { service: name(WORKER), by, request });
     assert!(fixture.run().contains("h3 b"));
     let active = fixture.service(WORKER).active().unwrap();
-    assert_eq!((Reply::Accepted(active.id), &active.target), (reply, &Some(plain("d"))));
+    assert_eq!((Reply::Accepted(active.id), &active.target), (reply, &Some(plain_release("d"))));
 }
 
 #[test]
 fn rollback_of_one_service_leaves_no_partner_stopped() {
-    let mut fixture = on_b();
-    fixture.hangs = "h1 bin/migrate";
-    fixture.ask(WEB, push_with(plain("m1"), &[WORKER], true));
-    fixture.ask(WEB, Request::Revert(Revert { to: Some(plain("a").id), ..Revert::default() }));
+    let mut fixture = running_b();
+    fixture.hanging_action = "h1 bin/migrate";
+    fixture.ask(WEB, push_with(plain_release("m1"), &[WORKER], true));
+    fixture.ask(WEB, Request::Revert(Revert { to: Some(plain_release("a").id), ..Revert::default() }));
     fixture.end_task(MigrationEnd::Succeeded);
     assert_eq!(fixture.run(), "h1 m1, h2 m1, h3 m1, h1 a, h2 a");
 }
 
 #[test]
 fn rollback_does_not_wait_for_equal_configurations() {
-    let mut fixture = on_b();
+    let mut fixture = running_b();
     let mut edited = enrolment(2, WEB, false);
     edited.declares.values_mut().for_each(|declaration| declaration.port += 1);
     fixture.harness.apply(Act::Enrol(edited));

@@ -52,7 +52,7 @@ fn set(secret: &str, also: &[&str], stage: bool) -> Request {
 fn failed_change_rolls_all_back_without_quarantine() {
     let mut fixture = Fixture::with_secrets();
     let before = fixture.version_on(3);
-    fixture.fails = "h3 a";
+    fixture.failing_action = "h3 a";
     assert_eq!(fixture.ask(WEB, set("B", &[WORKER], false)), "h1 a, h2 a, h3 a, h1 a, h2 a");
     assert_eq!((fixture.names(), fixture.version_on(3)), ("A".into(), before));
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
@@ -64,10 +64,10 @@ fn staged_change_ships_with_push_and_survives_rollback() {
     let mut fixture = Fixture::with_secrets();
     assert_eq!(fixture.ask(WEB, set("B", &[], true)), "");
     fixture.ask(WEB, set("C", &[], false));
-    fixture.fails = "h1 bad";
-    fixture.ask(WEB, push(plain("bad")));
+    fixture.failing_action = "h1 bad";
+    fixture.ask(WEB, push(plain_release("bad")));
     assert_eq!(fixture.names(), "AC");
-    fixture.ask(WEB, push(plain("b")));
+    fixture.ask(WEB, push(plain_release("b")));
     assert_eq!(fixture.ask(WEB, Request::Revert(Revert::default())), "h1 a, h2 a");
     assert_eq!((fixture.names(), fixture.service(WEB).secrets.staged.len()), ("ABC".into(), 0));
 }
@@ -75,12 +75,12 @@ fn staged_change_ships_with_push_and_survives_rollback() {
 #[test]
 fn running_change_refuses_another_but_allows_a_push() {
     let mut fixture = Fixture::with_secrets();
-    fixture.hangs = "h2 a";
+    fixture.hanging_action = "h2 a";
     fixture.ask(WEB, set("B", &[], false));
-    let refusal = fixture.refusal(WEB, set("C", &[], false));
+    let refusal = fixture.expect_refusal(WEB, set("C", &[], false));
     assert!(matches!(refusal, Refusal::Rejected(Rejection::SecretsDuringRollout { .. })), "{refusal:?}");
-    fixture.ask(WEB, push(plain("b")));
-    fixture.hangs = "";
+    fixture.ask(WEB, push(plain_release("b")));
+    fixture.hanging_action = "";
     fixture.run();
     assert_eq!(fixture.names(), "AB");
 }
@@ -119,19 +119,19 @@ fn running_push_keeps_its_staged_changes() {
     let mut fixture = Fixture::with_secrets();
     fixture.ask(WEB, set("B", &[], true));
     assert!(matches!(
-        fixture.refusal(WEB, set("B", &[], false)),
+        fixture.expect_refusal(WEB, set("B", &[], false)),
         Refusal::Rejected(Rejection::SecretIsStaged { .. })
     ));
-    fixture.hangs = "h2 b";
-    fixture.ask(WEB, push(plain("b")));
+    fixture.hanging_action = "h2 b";
+    fixture.ask(WEB, push(plain_release("b")));
     let discard = Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
-    assert!(matches!(fixture.refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
+    assert!(matches!(fixture.expect_refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
 }
 
 #[test]
 fn change_unblocks_rollback_whose_secrets_are_outdated() {
     let mut fixture = Fixture::with_secrets();
-    fixture.ask(WEB, push(plain("b")));
+    fixture.ask(WEB, push(plain_release("b")));
     let secrets = &mut fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
     secrets.forgotten = secrets.current.map(|it| Fence { revision: fixture.harness.fleet.revision, ..it });
     assert_eq!(fixture.ask(WEB, Request::Revert(Revert::default())), "");
@@ -143,12 +143,12 @@ fn change_unblocks_rollback_whose_secrets_are_outdated() {
 fn queued_push_does_not_inherit_a_failed_change() {
     for also in [&[][..], &[WORKER]] {
         let mut fixture = Fixture::with_secrets();
-        fixture.hangs = "h1 a";
+        fixture.hanging_action = "h1 a";
         fixture.ask(WEB, set("B", also, false));
-        assert_eq!(fixture.ask(WEB, push_with(plain("b"), also, false)), "");
+        assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), also, false)), "");
         fixture.assert_held("queued");
-        fixture.hangs = "";
-        fixture.fails = "h1 a";
+        fixture.hanging_action = "";
+        fixture.failing_action = "h1 a";
         fixture.run();
         assert_eq!(fixture.phase(WEB), "completed");
         assert_eq!(fixture.names(), "A");
@@ -158,18 +158,18 @@ fn queued_push_does_not_inherit_a_failed_change() {
 
 #[test]
 fn superseding_push_inherits_only_proven_values() {
-    for (hangs, names) in [("h1 a", "A"), ("h2 a", "AB")] {
+    for (hanging_action, names) in [("h1 a", "A"), ("h2 a", "AB")] {
         let mut fixture = Fixture::with_secrets();
-        fixture.hangs = hangs;
+        fixture.hanging_action = hanging_action;
         fixture.ask(WEB, set("B", &[], false));
         let web = fixture.harness.fleet.services.get_mut(&name(WEB)).unwrap();
         let change = web.active.unwrap();
         std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
             RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Alarm { alarm: "errors".into() } };
-        fixture.ask(WEB, push(plain("b")));
+        fixture.ask(WEB, push(plain_release("b")));
         let push = fixture.service(WEB).active().unwrap();
         assert!(push.warnings.iter().any(|it| matches!(it, Warning::PendingSecrets { .. })));
-        fixture.hangs = "";
+        fixture.hanging_action = "";
         fixture.run();
         assert_eq!(fixture.names(), names);
     }
@@ -178,24 +178,24 @@ fn superseding_push_inherits_only_proven_values() {
 #[test]
 fn rollback_applies_staged_secrets_on_request() {
     let request =
-        Request::Revert(Revert { with_staged_secrets: true, from: Some(plain("b").id), ..Revert::default() });
+        Request::Revert(Revert { with_staged_secrets: true, from: Some(plain_release("b").id), ..Revert::default() });
     let roll_back = |fixture: &mut Fixture| {
         let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
         fixture.harness.apply(Act::Ask { service: name(WEB), by, request: request.clone() })
     };
     let mut fixture = Fixture::with_secrets();
     assert!(matches!(
-        fixture.refusal(WEB, request.clone()),
+        fixture.expect_refusal(WEB, request.clone()),
         Refusal::Rejected(Rejection::OperatorRequired { .. })
     ));
     fixture.ask(WEB, set("B", &[], true));
-    fixture.hangs = "h2 b";
-    fixture.ask(WEB, push(plain("b")));
+    fixture.hanging_action = "h2 b";
+    fixture.ask(WEB, push(plain_release("b")));
     assert_eq!(roll_back(&mut fixture), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
-    fixture.hangs = "";
+    fixture.hanging_action = "";
     fixture.run();
     fixture.ask(WEB, set("C", &[], false));
-    assert_eq!(fixture.service(WEB).secrets_changed_since(&plain("a")), ["B"].into());
+    assert_eq!(fixture.service(WEB).secrets_changed_since(&plain_release("a")), ["B"].into());
     assert_eq!(roll_back(&mut fixture), Reply::Refused(Rejection::NoStagedSecrets.into()));
 
     let unset = SecretsChange { unset: ["B".to_owned()].into(), stage: true, ..Default::default() };
@@ -211,9 +211,9 @@ fn rollback_applies_staged_secrets_on_request() {
 #[test]
 fn secrets_rollback_cannot_skip_a_quarantined_release() {
     let mut fixture = Fixture::with_secrets();
-    fixture.ask(WEB, push(plain("b")));
-    fixture.ask(WEB, push(plain("c")));
-    fixture.fails = "h1 b";
+    fixture.ask(WEB, push(plain_release("b")));
+    fixture.ask(WEB, push(plain_release("c")));
+    fixture.failing_action = "h1 b";
     fixture.ask(WEB, Request::Revert(Revert::default()));
     fixture.ask(WEB, set("B", &[], true));
     let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
@@ -221,6 +221,6 @@ fn secrets_rollback_cannot_skip_a_quarantined_release() {
     let reply = fixture.harness.apply(Act::Ask { service: name(WEB), by, request });
     assert_eq!(
         reply,
-        Reply::Refused(Rejection::SkipsQuarantined { service: name(WEB), release: plain("b").id }.into())
+        Reply::Refused(Rejection::SkipsQuarantined { service: name(WEB), release: plain_release("b").id }.into())
     );
 }

@@ -24,7 +24,7 @@ fn late_alarm_rolls_canary_back_without_quarantine() {
 }
 
 #[test]
-fn last_wave_is_watched_except_by_comparisons() {
+fn only_non_comparing_alarms_watch_the_last_wave() {
     for (query, phase) in [("up", "rolling"), ("$changed > $unchanged", "completed")] {
         let (mut fixture, rollout) = after_canary(query, AlarmAction::Halt);
         assert_eq!(fixture.wait(80), "bbb");
@@ -42,8 +42,8 @@ fn resume_does_not_pass_a_firing_alarm() {
     assert_eq!(fixture.ask(person("ann"), Request::Resume), Reply::Done);
     assert_eq!(fixture.wait(30), "baa");
     assert_eq!(fixture.phase(rollout), "halted");
-    fixture.operate(Request::OpenGate { rollout, gate: "errors".into() });
-    fixture.operate(Request::Resume);
+    fixture.ask_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
+    fixture.ask_as_operator(Request::Resume);
     assert_eq!(fixture.wait(60), "bbb");
 }
 
@@ -99,10 +99,10 @@ fn comparison_that_was_never_read_holds_completion() {
     {
         let mut fixture =
             Fixture::new(hosts, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Rollback)]);
-        let Reply::Accepted(rollout) = fixture.operate(request) else { panic!("not accepted") };
+        let Reply::Accepted(rollout) = fixture.ask_as_operator(request) else { panic!("not accepted") };
         assert_eq!(fixture.wait(200), releases);
         assert_eq!(fixture.holds(), [("alarm_unknown", true)]);
-        fixture.operate(Request::OpenGate { rollout, gate: "errors".into() });
+        fixture.ask_as_operator(Request::OpenGate { rollout, gate: "errors".into() });
         fixture.wait(1);
         assert_eq!(fixture.phase(rollout), "completed");
     }
@@ -113,14 +113,14 @@ fn second_canary_does_not_count_as_a_comparison() {
     let mut fixture = Fixture::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
     let rollout = fixture.push("b");
     fixture.wait(14);
-    assert_eq!(fixture.operate(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
+    assert_eq!(fixture.ask_as_operator(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);
     assert_eq!(fixture.wait(200), "bb");
     assert_eq!((fixture.phase(rollout), fixture.service().rollouts[&rollout].waves), ("rolling", 2));
     assert!(fixture.holds().contains(&("alarm_unknown", true)), "{:?}", fixture.holds());
 }
 
 #[test]
-fn hosts_on_superseded_release_are_not_compared_with() {
+fn comparison_excludes_hosts_on_a_superseded_release() {
     for (seconds, releases, unchanged, hold) in
         [(25, "cba", vec![1], "alarm_watch"), (80, "cbb", vec![], "alarm_unknown")]
     {

@@ -7,7 +7,7 @@ fn gated(hosts: u32, at: GatePoint) -> Fixture {
 }
 
 #[test]
-fn only_distinct_authenticated_others_count() {
+fn approvers_must_be_distinct_authenticated_non_pushers() {
     let mut fixture = Fixture::new(2, |it| it.gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }]);
     let rollout = fixture.push("b");
     assert_refused(&fixture.approve("ann", rollout), "another deployer");
@@ -82,7 +82,7 @@ fn repeated_pushes_get_no_second_canary() {
     }
     assert_eq!(fixture.wait(90), "daa");
     assert_refused(&fixture.ask(person("ann"), Request::Abort { leave: true }), "operator");
-    assert_eq!(fixture.operate(Request::Abort { leave: true }), Reply::Done);
+    assert_eq!(fixture.ask_as_operator(Request::Abort { leave: true }), Reply::Done);
     fixture.push("d");
     assert_eq!(fixture.wait(60), "daa");
 }
@@ -107,5 +107,5 @@ fn gated_policy_needs_an_operator_and_current_client() {
     assert_refused(&fixture.ask(person("ann"), push("b", Some(wide.clone()))), "operator");
     assert_refused(&fixture.ask(person("olga"), Request::SetPolicy { policy: DEFAULTS }), "would drop");
     assert!(matches!(fixture.ask(person("ann"), push("b", Some(stored))), Reply::Accepted(_)));
-    assert!(matches!(fixture.operate(push("c", Some(wide))), Reply::Accepted(_)));
+    assert!(matches!(fixture.ask_as_operator(push("c", Some(wide))), Reply::Accepted(_)));
 }

@@ -51,8 +51,8 @@ fn push(name: &str, policy: Option<Policy>) -> Request {
 }
 
 #[track_caller]
-fn assert_refused(reply: &Reply, words: &str) {
-    assert!(matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(words)), "{reply:?}");
+fn assert_refused(reply: &Reply, expected_text: &str) {
+    assert!(matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(expected_text)), "{reply:?}");
 }
 
 struct Fixture {
@@ -78,14 +78,14 @@ impl Fixture {
     fn set_policy(&mut self, edit: impl FnOnce(&mut Policy)) {
         let mut policy = self.service().policy.clone();
         edit(&mut policy);
-        assert_eq!(self.operate(Request::SetPolicy { policy }), Reply::Done);
+        assert_eq!(self.ask_as_operator(Request::SetPolicy { policy }), Reply::Done);
     }
 
     fn ask(&mut self, by: Operator, request: Request) -> Reply {
         self.harness.apply(Act::Ask { service: web(), by, request })
     }
 
-    fn operate(&mut self, request: Request) -> Reply {
+    fn ask_as_operator(&mut self, request: Request) -> Reply {
         self.ask(Operator { rights: Rights::ALL, ..person("olga") }, request)
     }
 

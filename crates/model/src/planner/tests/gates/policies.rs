@@ -37,16 +37,16 @@ fn invalid_gates_and_old_fleets_are_refused() {
     let mut fixture = Fixture::new(1, |_| ());
     let valid = || approval(GatePoint::Start);
     let set = |gates| Request::SetPolicy { policy: Policy { gates, ..DEFAULTS } };
-    for (gates, words) in [
+    for (gates, expected_text) in [
         (vec![valid(), valid()], "has this name"),
         (vec![Gate { name: FREEZE.into(), ..valid() }], "reserved"),
         (vec![Gate { name: "--help".into(), ..valid() }], "begin with"),
         (vec![Gate { approvals: 0, ..valid() }], "no condition"),
     ] {
-        assert_refused(&fixture.operate(set(gates)), words);
+        assert_refused(&fixture.ask_as_operator(set(gates)), expected_text);
     }
     fixture.harness.fleet.level = 2;
-    assert_refused(&fixture.operate(set(vec![valid()])), "fleet level 3");
+    assert_refused(&fixture.ask_as_operator(set(vec![valid()])), "fleet level 3");
     assert_refused(&fixture.harness.apply(Act::Freeze { by: person("olga") }), "fleet level 3");
 }
 
@@ -63,12 +63,12 @@ fn rollback_quarantines_a_running_or_completed_push() {
         fixture.push("b");
         fixture.wait(seconds);
         assert_refused(
-            &fixture.operate(Request::Quarantine { release: release("b").id }),
+            &fixture.ask_as_operator(Request::Quarantine { release: release("b").id }),
             "rollback --quarantine",
         );
-        fixture.operate(Request::RollbackAndQuarantine);
+        fixture.ask_as_operator(Request::RollbackAndQuarantine);
         assert_eq!(fixture.wait(90), "aa");
-        assert_refused(&fixture.operate(push("b", None)), "marked as bad by olga: because");
+        assert_refused(&fixture.ask_as_operator(push("b", None)), "marked as bad by olga: because");
     }
 }
 
@@ -79,7 +79,7 @@ fn rollback_skips_a_manually_quarantined_release() {
         fixture.push(name);
         fixture.wait(30);
     }
-    fixture.operate(Request::Quarantine { release: release("b").id });
-    fixture.operate(Request::Rollback);
+    fixture.ask_as_operator(Request::Quarantine { release: release("b").id });
+    fixture.ask_as_operator(Request::Rollback);
     assert_eq!(fixture.wait(30), "a");
 }

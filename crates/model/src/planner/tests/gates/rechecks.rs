@@ -6,14 +6,14 @@ use super::{
 };
 
 fn drain(fixture: &mut Fixture) {
-    fixture.operate(Request::Drain { host: "h3".parse().unwrap() });
+    fixture.ask_as_operator(Request::Drain { host: "h3".parse().unwrap() });
     fixture.wait(20);
 }
 
 fn admit_after_closing(fixture: &mut Fixture) -> String {
     fixture.wait(20);
     fixture.window = Some(closed());
-    fixture.operate(Request::Admit { host: "h3".parse().unwrap() });
+    fixture.ask_as_operator(Request::Admit { host: "h3".parse().unwrap() });
     fixture.wait(90)
 }
 
@@ -68,7 +68,7 @@ fn alarm_guards_the_canary_of_a_superseded_push() {
     assert_eq!(fixture.phase(first), "superseded");
     assert_eq!(wanted_alarms(&fixture.harness.fleet)[0].changed, ["h1".parse().unwrap()]);
     fixture.alarm = Some(AlarmReading::Firing);
-    fixture.operate(Request::Admit { host: "h3".parse().unwrap() });
+    fixture.ask_as_operator(Request::Admit { host: "h3".parse().unwrap() });
     assert_eq!(fixture.wait(100), "aaa");
     assert_eq!(fixture.phase(second), "rolled back");
 }
@@ -78,7 +78,7 @@ fn deployer_cannot_keep_canary_by_pausing_its_rollback() {
     let (mut fixture, _) = with_canary();
     fixture.ask(person("ann"), Request::Abort { leave: false });
     assert_refused(&fixture.ask(person("ann"), Request::Pause), "role operator");
-    assert_eq!(fixture.operate(Request::Pause), Reply::Done);
+    assert_eq!(fixture.ask_as_operator(Request::Pause), Reply::Done);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn invalidated_approval_revokes_an_unstarted_grant() {
         fixture.harness.apply(Act::Plan { service: web(), planned_at: fixture.service().changed, steps });
         let has_grant = |fixture: &Fixture| fixture.harness.fleet.hosts[&host].services[&web()].change.is_some();
         assert!(has_grant(&fixture));
-        fixture.operate(request);
+        fixture.ask_as_operator(request);
         assert!(!has_grant(&fixture));
     }
 }

@@ -11,7 +11,7 @@ fn revert(from: Option<&str>, to: Option<&str>) -> Request {
 }
 
 /// Two hosts on which `a` and then these releases have completed.
-fn after(releases: &str) -> Fixture {
+fn with_completed(releases: &str) -> Fixture {
     let mut fixture = Fixture::new(2, |_| ());
     for name in releases.split(' ') {
         fixture.push(name);
@@ -33,9 +33,9 @@ fn freeze_blocks_returning_to_a_rolled_back_release() {
     for back in [revert(None, None), revert(None, Some("a")), Request::Rollback] {
         for forward in [push("b", None), revert(None, Some("b"))] {
             for delay in [0, 60] {
-                let mut fixture = after("b");
+                let mut fixture = with_completed("b");
                 freeze(&mut fixture);
-                let Reply::Accepted(rollback) = fixture.operate(back.clone()) else { panic!("not accepted") };
+                let Reply::Accepted(rollback) = fixture.ask_as_operator(back.clone()) else { panic!("not accepted") };
                 fixture.wait(delay);
                 fixture.ask(legacy_reason("b"), forward.clone());
                 assert_eq!(fixture.wait(100), "aa");
@@ -52,40 +52,40 @@ fn freeze_blocks_returning_to_a_rolled_back_release() {
 
 #[test]
 fn freeze_allows_reverting_a_push_of_an_old_release() {
-    let mut fixture = after("b a");
+    let mut fixture = with_completed("b a");
     freeze(&mut fixture);
     fixture.push("b");
     assert_eq!(fixture.wait(60), "aa");
-    fixture.operate(revert(None, None));
+    fixture.ask_as_operator(revert(None, None));
     assert_eq!(fixture.wait(60), "bb");
 }
 
 #[test]
 fn repeated_rollbacks_only_go_further_back() {
-    let mut fixture = after("b c d e f g h i j k l");
+    let mut fixture = with_completed("b c d e f g h i j k l");
     freeze(&mut fixture);
     for expected in ('a'..='k').rev() {
-        fixture.operate(revert(None, None));
+        fixture.ask_as_operator(revert(None, None));
         assert_eq!(fixture.wait(45), format!("{expected}{expected}"));
     }
-    assert_refused(&fixture.operate(revert(None, None)), "already rolled back");
+    assert_refused(&fixture.ask_as_operator(revert(None, None)), "already rolled back");
 }
 
 #[test]
 fn running_rollback_is_neither_displaced_nor_aborted() {
     for request in [revert(None, Some("a")), push("a", None)] {
-        let mut fixture = after("b c");
+        let mut fixture = with_completed("b c");
         let Reply::Accepted(rollout) = fixture.ask(legacy_reason("a"), request) else { panic!("not accepted") };
         fixture.wait(8);
         assert!(!fixture.service().active().unwrap().has_canary());
         assert!(fixture.harness.holds.iter().all(|(hold, _)| !hold.abortable));
         for leave in [false, true] {
             assert_eq!(
-                fixture.operate(Request::Abort { leave }),
+                fixture.ask_as_operator(Request::Abort { leave }),
                 Reply::Refused(Rejection::RollingBack { rollout }.into())
             );
         }
-        assert_eq!(fixture.operate(Request::Rollback), Reply::Joined(rollout));
+        assert_eq!(fixture.ask_as_operator(Request::Rollback), Reply::Joined(rollout));
         fixture.push("d");
         assert_eq!(fixture.wait(100), "dd");
         assert_eq!(fixture.phase(rollout), "completed");
@@ -94,10 +94,10 @@ fn running_rollback_is_neither_displaced_nor_aborted() {
 
 #[test]
 fn legacy_rollback_going_forward_is_gated() {
-    let mut fixture = after("b c");
+    let mut fixture = with_completed("b c");
     freeze(&mut fixture);
     for _ in 0..2 {
-        fixture.operate(Request::Rollback);
+        fixture.ask_as_operator(Request::Rollback);
         assert_eq!(fixture.wait(60), "bb");
     }
     assert_eq!(fixture.service().active().unwrap().target, Some(release("c")));
@@ -105,9 +105,9 @@ fn legacy_rollback_going_forward_is_gated() {
 
 #[test]
 fn rollback_that_joins_push_still_rejects_its_release() {
-    let mut fixture = after("b");
+    let mut fixture = with_completed("b");
     let fix = fixture.push("c");
-    assert_eq!(fixture.operate(revert(Some("b"), None)), Reply::Joined(fix));
+    assert_eq!(fixture.ask_as_operator(revert(Some("b"), None)), Reply::Joined(fix));
     fixture.wait(60);
     freeze(&mut fixture);
     fixture.push("b");
@@ -120,29 +120,29 @@ fn rollback_of_a_fix_follows_an_unfinished_rollback() {
         let mut fixture = Fixture::new(3, |_| ());
         fixture.push("b");
         fixture.wait(70);
-        fixture.operate(revert(None, None));
+        fixture.ask_as_operator(revert(None, None));
         fixture.wait(seconds);
-        fixture.operate(Request::Pause);
-        fixture.operate(Request::Abort { leave: true });
+        fixture.ask_as_operator(Request::Pause);
+        fixture.ask_as_operator(Request::Abort { leave: true });
         fixture.wait(30);
         fixture.push("c");
         fixture.wait(8);
         freeze(&mut fixture);
-        fixture.operate(revert(None, to));
+        fixture.ask_as_operator(revert(None, to));
         assert_eq!(fixture.wait(90), expected);
     }
 }
 
 #[test]
 fn unstageable_rollback_still_reverts_the_canary() {
-    let mut fixture = after("b");
+    let mut fixture = with_completed("b");
     fixture.set_policy(|policy| {
         policy.gates = vec![approval(GatePoint::Wave)];
         policy.alarms = vec![alarm("up", AlarmAction::Rollback)];
     });
     fixture.push("c");
     assert_eq!(fixture.wait(40), "cb");
-    let Reply::Accepted(rollout) = fixture.operate(revert(None, Some("a"))) else { panic!("not accepted") };
+    let Reply::Accepted(rollout) = fixture.ask_as_operator(revert(None, Some("a"))) else { panic!("not accepted") };
     let steps = vec![Step::Halt { rollout, why: Halt::NotStaged { hosts: Vec::new() } }];
     fixture.harness.apply(Act::Plan { service: web(), planned_at: fixture.service().changed, steps });
     assert_eq!((fixture.wait(40).as_str(), fixture.phase(rollout)), ("bb", "failed"));
@@ -150,8 +150,8 @@ fn unstageable_rollback_still_reverts_the_canary() {
 
 #[test]
 fn new_host_joins_the_rollback() {
-    let mut fixture = after("b");
-    fixture.operate(revert(None, None));
+    let mut fixture = with_completed("b");
+    fixture.ask_as_operator(revert(None, None));
     fixture.wait(8);
     fixture.join("h3");
     assert!((0..80).all(|_| !fixture.wait(1).ends_with('b')));
@@ -167,46 +167,46 @@ fn rollback_drops_a_push_only_if_its_window_holds_it() {
         fixture.window = Some(window);
         fixture.push("c");
         fixture.wait(1);
-        fixture.operate(revert(None, None));
+        fixture.ask_as_operator(revert(None, None));
         assert_eq!(fixture.wait(70), expected);
     }
 }
 
 #[test]
 fn rollback_does_not_wait_behind_a_canary_at_its_gate() {
-    let mut fixture = after("b");
+    let mut fixture = with_completed("b");
     fixture.set_policy(|policy| policy.gates = vec![approval(GatePoint::Wave)]);
     fixture.push("c");
     assert_eq!(fixture.wait(40), "cb");
-    fixture.operate(revert(Some("b"), None));
+    fixture.ask_as_operator(revert(Some("b"), None));
     assert_eq!(fixture.wait(60), "aa");
-    assert_eq!(fixture.operate(revert(Some("b"), None)), Reply::Done);
+    assert_eq!(fixture.ask_as_operator(revert(Some("b"), None)), Reply::Done);
 }
 
 #[test]
 fn quarantine_needs_operator_and_refuses_pushes_at_once() {
-    let mut fixture = after("b c");
+    let mut fixture = with_completed("b c");
     let request =
         Request::Revert(Revert { to: Some(release("a").id), quarantine: true, ..Revert::default() });
     assert_refused(&fixture.ask(person("ann"), request.clone()), "role operator");
     assert_eq!(fixture.service().active, None);
-    fixture.operate(request);
-    assert_refused(&fixture.operate(push("c", None)), "quarantined");
-    fixture.operate(revert(None, Some("b")));
+    fixture.ask_as_operator(request);
+    assert_refused(&fixture.ask_as_operator(push("c", None)), "quarantined");
+    fixture.ask_as_operator(revert(None, Some("b")));
     assert_eq!(fixture.wait(60), "bb");
     assert!(fixture.service().quarantine.contains_key(&release("c").id));
 }
 
 #[test]
 fn rollback_from_before_the_upgrade_stays_rolled_back() {
-    let mut fixture = after("b c");
+    let mut fixture = with_completed("b c");
     fixture.harness.fleet.level = LEVEL_3;
     let set_host_levels = |fixture: &mut Fixture, level| {
         fixture.harness.fleet.hosts.values_mut().for_each(|host| std::sync::Arc::make_mut(host).level = level);
     };
     set_host_levels(&mut fixture, LEVEL_3);
-    assert_refused(&fixture.operate(revert(None, None)), "fleet level 4");
-    assert!(matches!(fixture.operate(Request::Contract), Reply::Refused(Refusal::NotNow(_))));
+    assert_refused(&fixture.ask_as_operator(revert(None, None)), "fleet level 4");
+    assert!(matches!(fixture.ask_as_operator(Request::Contract), Reply::Refused(Refusal::NotNow(_))));
     fixture.ask(legacy_reason("a"), push("a", None));
     assert_eq!(fixture.wait(60), "aa");
     set_host_levels(&mut fixture, LEVEL_4);
@@ -220,25 +220,25 @@ fn rollback_from_before_the_upgrade_stays_rolled_back() {
 
 #[test]
 fn rollback_cannot_quarantine_its_own_target() {
-    let mut fixture = after("b");
+    let mut fixture = with_completed("b");
     fixture.push("c");
     fixture.wait(20);
-    fixture.operate(revert(None, Some("b")));
-    assert_refused(&fixture.operate(Request::RollbackAndQuarantine), "leaves no release");
+    fixture.ask_as_operator(revert(None, Some("b")));
+    assert_refused(&fixture.ask_as_operator(Request::RollbackAndQuarantine), "leaves no release");
     assert_eq!(fixture.wait(90), "bb");
 }
 
 #[test]
 fn queued_request_quarantines_release_that_it_named() {
-    let mut fixture = after("b");
-    fixture.operate(revert(None, None));
+    let mut fixture = with_completed("b");
+    fixture.ask_as_operator(revert(None, None));
     fixture.wait(45);
     fixture.push("c");
     fixture.wait(20);
     fixture.set_policy(|policy| policy.gates = vec![approval(GatePoint::Start)]);
     let from = Some(release("a").id);
     let to = Some(release("b").id);
-    fixture.operate(Request::Revert(Revert { from, to, quarantine: true, ..Revert::default() }));
+    fixture.ask_as_operator(Request::Revert(Revert { from, to, quarantine: true, ..Revert::default() }));
     assert_eq!(fixture.wait(45), "cc");
     fixture.approve("bob", fixture.service().active.unwrap());
     assert_eq!(fixture.wait(45), "bb");
@@ -247,9 +247,9 @@ fn queued_request_quarantines_release_that_it_named() {
 
 #[test]
 fn rollback_from_a_release_drops_its_queued_retry() {
-    let mut fixture = after("b");
-    fixture.operate(revert(None, None));
+    let mut fixture = with_completed("b");
+    fixture.ask_as_operator(revert(None, None));
     fixture.push("b");
-    fixture.operate(revert(Some("b"), None));
+    fixture.ask_as_operator(revert(Some("b"), None));
     assert_eq!(fixture.wait(120), "aa");
 }

@@ -65,7 +65,7 @@ fn rollout_that_has_lost_its_hosts_still_shows_freeze() {
     let mut fixture = Fixture::new(1, |_| ());
     fixture.push("b");
     fixture.wait(8);
-    fixture.operate(Request::Exclude { host: "h1".parse().unwrap() });
+    fixture.ask_as_operator(Request::Exclude { host: "h1".parse().unwrap() });
     fixture.harness.apply(Act::Freeze { by: person("olga") });
     fixture.join("h2");
     assert!(fixture.wait(60).ends_with('a'));
@@ -73,7 +73,7 @@ fn rollout_that_has_lost_its_hosts_still_shows_freeze() {
 }
 
 #[test]
-fn stale_reading_opens_nothing() {
+fn stale_window_reading_does_not_open_the_gate() {
     for (closes_in, age) in [(None, 120), (Some(5 * SECOND), 5)] {
         let mut fixture = office_hours();
         fixture.window = Some(WindowReading::Open { closes_in });
@@ -115,10 +115,10 @@ fn freeze_override_applies_to_one_rollout() {
     assert_eq!(fixture.wait(60), "bba");
     assert_eq!(fixture.holds(), [("frozen", true)]);
     fixture.assert_step_refused(Step::Grant { rollout, host: "h3".parse().unwrap() });
-    assert_refused(&fixture.operate(Request::OpenGate { rollout, gate: "frieze".into() }), "it has freeze");
-    fixture.operate(Request::OpenGate { rollout, gate: FREEZE.into() });
+    assert_refused(&fixture.ask_as_operator(Request::OpenGate { rollout, gate: "frieze".into() }), "it has freeze");
+    fixture.ask_as_operator(Request::OpenGate { rollout, gate: FREEZE.into() });
     assert_eq!(fixture.wait(60), "bbb");
-    fixture.operate(Request::Restart);
+    fixture.ask_as_operator(Request::Restart);
     fixture.wait(5);
     assert_eq!(fixture.holds(), [("frozen", true)]);
     fixture.harness.apply(Act::Thaw { by: person("olga") });
@@ -127,7 +127,7 @@ fn freeze_override_applies_to_one_rollout() {
 }
 
 #[test]
-fn nothing_holds_a_rollback() {
+fn rollback_ignores_gates_alarms_and_freezes() {
     for request in [Request::Rollback, push("a", None)] {
         let mut fixture = Fixture::new(2, |_| ());
         fixture.push("b");
@@ -150,7 +150,7 @@ fn stop_aborts_a_push_that_waits_for_its_start() {
     fixture.window = Some(closed());
     let rollout = fixture.push("b");
     fixture.wait(10);
-    assert_eq!(fixture.operate(Request::Stop), Reply::Done);
+    assert_eq!(fixture.ask_as_operator(Request::Stop), Reply::Done);
     assert_eq!(fixture.phase(rollout), "aborted");
 }
 
@@ -160,7 +160,7 @@ fn rollback_does_not_quarantine_an_unstarted_push() {
     fixture.window = Some(closed());
     let rollout = fixture.push("b");
     fixture.wait(10);
-    assert_refused(&fixture.operate(Request::RollbackAndQuarantine), "has not deployed b");
+    assert_refused(&fixture.ask_as_operator(Request::RollbackAndQuarantine), "has not deployed b");
     assert_eq!((fixture.service().active, fixture.service().quarantine.len()), (Some(rollout), 0));
 }
 
