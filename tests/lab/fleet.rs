@@ -213,7 +213,8 @@ impl Lab {
 
     /// A CLI command that knows the addresses of all agents.
     pub(crate) fn cli(&self, arguments: &[&str]) -> Command {
-        let agents: Vec<String> = self.hosts.iter().map(|host| format!("{}:{AGENT_PORT}", host.address)).collect();
+        let agents: Vec<String> =
+            self.hosts.iter().map(|host| format!("{}:{AGENT_PORT}", host.address)).collect();
         let mut command = Command::new(&self.programs.cli);
         command.args(arguments).env("DEPLOYINATOR_AGENTS", agents.join(",")).stdin(Stdio::null());
         // The user has AWS credentials and no other configuration.

@@ -192,7 +192,8 @@ impl SiteLoad {
     /// Checks the requests since the last call. Each of Caddy's `reloads` may drop the connection of each client.
     pub(crate) fn check(&self, step: &str, reloads: usize) -> Result<()> {
         let results = std::mem::take(&mut *self.results.lock().expect("lock poisoned"));
-        let errors: Vec<_> = results.iter().flatten().filter(|response| !response.ends_with(" 200")).collect();
+        let errors: Vec<_> =
+            results.iter().flatten().filter(|response| !response.ends_with(" 200")).collect();
         let dropped: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
         println!(
             "figures: {step}: {} requests, {} errors, {} dropped",

@@ -143,5 +143,9 @@ poll = "5s"
 /// A group whose targets are its instances.
 pub(crate) fn instances() -> GroupOptions {
     // The delay exceeds the longest request, because an ALB cuts off requests that outlast it.
-    GroupOptions { port: SERVICE_PORT, deregistration_delay: Duration::from_secs(4), ..GroupOptions::default() }
+    GroupOptions {
+        port: SERVICE_PORT,
+        deregistration_delay: Duration::from_secs(4),
+        ..GroupOptions::default()
+    }
 }

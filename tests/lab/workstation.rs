@@ -86,7 +86,8 @@ impl Workstation {
 
     /// Boots the next host from a typical cloud image: minimal Debian 13, with ufw, and with SSH by IPv6.
     pub(crate) async fn boot_cloud_host(&mut self) -> Result<()> {
-        let root = env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
+        let root =
+            env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this with `cargo lab`")?;
         let index = self.boot_from(Some(root.into()), "env").await?;
         let host = &self.hosts[index];
         let ipv6 = net::add_ipv6_address(host.number)?;

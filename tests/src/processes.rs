@@ -9,7 +9,10 @@ use rustix::process::{Pid, Signal, kill_process};
 /// The keeper of the service on an agent's host.
 pub fn keeper_of(agent: &Agent) -> Result<Pid> {
     let keeper = |pid: &Pid| is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);
-    reaper::descendants().into_iter().find(keeper).with_context(|| format!("missing keeper on {}", agent.host))
+    reaper::descendants()
+        .into_iter()
+        .find(keeper)
+        .with_context(|| format!("missing keeper on {}", agent.host))
 }
 
 fn is_keeper(pid: Pid) -> bool {

@@ -65,7 +65,10 @@ impl RolloutUnderLoad {
             Some(Bad::Migrate) => (v1::Outcome::FailedInMigration, 1),
             Some(Bad::Health | Bad::Exit) => (v1::Outcome::RolledBack, 1),
         };
-        ensure!((ended.outcome(), ended.exit_code) == expected, "expected {expected:?}, got {ended:#?}{seen}");
+        ensure!(
+            (ended.outcome(), ended.exit_code) == expected,
+            "expected {expected:?}, got {ended:#?}{seen}"
+        );
         let pushed = self.release()?;
         let last = if self.recipe.bad.is_some() { self.before.clone() } else { pushed.clone() };
         let status = fixture.all_on(&last).await?;

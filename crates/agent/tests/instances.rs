@@ -60,8 +60,7 @@ impl Fixture {
     /// A service that records its port and instance number, and keeps running. Its script's path identifies its process.
     fn launch(&self, revision: u64, release: &str) -> Launch {
         let program = self.path().join(format!("serve-{release}"));
-        let script =
-            "#!/bin/sh\necho \"$DEPLOYINATOR_INSTANCE at $PORT\" >> \"$START_LOG\"\nwhile :; do sleep 0.1; done\n";
+        let script = "#!/bin/sh\necho \"$DEPLOYINATOR_INSTANCE at $PORT\" >> \"$START_LOG\"\nwhile :; do sleep 0.1; done\n";
         if !program.exists() {
             fs::write(&program, script).unwrap();
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -173,7 +172,10 @@ async fn instances_survive_agent_and_interrupted_work_resumes() {
     let two = pids(&observation);
     assert!(!is_running(&observation) && two.len() == 2, "{observation:?}");
     let observation = agent.start(&fixture.launch(2, "b")).await.unwrap();
-    assert!(is_running(&observation) && two.iter().all(|pid| pids(&observation).contains(pid)), "{observation:?}");
+    assert!(
+        is_running(&observation) && two.iter().all(|pid| pids(&observation).contains(pid)),
+        "{observation:?}"
+    );
     assert_eq!(fixture.wait_for_starts("b", 3).await, expected, "each was started once, at its own port");
 }
 

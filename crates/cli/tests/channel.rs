@@ -6,7 +6,7 @@ use api::{
 };
 use model::fleet::{Obstacle, Refusal};
 
-use crate::support::{agent, fleet, send_end, run};
+use crate::support::{agent, fleet, run, send_end};
 
 /// `web` is idle on dir-1111, and its channel has named dir-2222 since r7.
 fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {

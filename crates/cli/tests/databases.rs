@@ -10,7 +10,7 @@ use api::{
 use crate::support::{
     self, fleet,
     operators::{agent_with_statuses, assert_contains, operations},
-    send_end, run,
+    run, send_end,
 };
 
 /// `web` is idle, and the contract of generation 7 waits.

@@ -85,12 +85,16 @@ async fn json_fails_over_and_exits_when_pipe_closes() {
     let mut child = start(&[&first, &second], &["status", "--follow", "--output", "json"]);
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut next = async || -> Value {
-        let line = timeout(Duration::from_secs(30), lines.next_line()).await.expect("timed out waiting for a line");
+        let line =
+            timeout(Duration::from_secs(30), lines.next_line()).await.expect("timed out waiting for a line");
         serde_json::from_str(&line.unwrap().expect("unexpected end of output")).unwrap()
     };
     let status = next().await;
     assert_eq!(status["item"], "status");
-    assert_eq!(status["services"][0]["holds"][0]["needs_person"], true, "it should be inferred for older agents");
+    assert_eq!(
+        status["services"][0]["holds"][0]["needs_person"], true,
+        "it should be inferred for older agents"
+    );
     assert_eq!(next().await["item"], "unavailable");
     second.script().status = Some(Ok(fleet::status()));
     assert_eq!(next().await, status);

@@ -12,7 +12,7 @@ use api::{
 use crate::support::{
     Output, fleet,
     operators::{assert_contains, operations},
-    send_end, run,
+    run, send_end,
 };
 
 const POLICY: &str = r#"
@@ -111,7 +111,8 @@ async fn watch_prints_approve_command_once() {
     for (input, code, times) in
         [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
     {
-        let output = assert_exit(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
+        let output =
+            assert_exit(&agent(status(&["gate_approval!"]), Outcome::Completed).await, input, code).await;
         assert_eq!(output.out.matches("deployinator approve r42").count(), times, "{}", output.out);
     }
 }
@@ -137,8 +138,9 @@ async fn a_shown_policy_can_be_set_again() {
 #[tokio::test]
 async fn gate_features_require_fleet_level_3() {
     let agent = agent(StatusResponse { fleet_level: 2, ..status(&[]) }, Outcome::Completed).await;
-    let assert_refused =
-        async |input: &str| assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
+    let assert_refused = async |input: &str| {
+        assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}")
+    };
     let file = tempfile::NamedTempFile::new().unwrap();
     for policy in
         ["wave = '5%'", "max_unavailable = '5%'", "order = 'zone'", "[[gate]]\nname = 'a'\napprovals = 1"]

@@ -65,7 +65,8 @@ async fn host_wait_ends_on_timeout_or_opposite_request() {
     let mut admitted = waiting.clone();
     admitted.services[0].hosts[3].parked = None;
     let output =
-        run(&[&agent_with_statuses(vec![waiting, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
+        run(&[&agent_with_statuses(vec![waiting, admitted]).await], &["hosts", "drain", "h4", "--wait"])
+            .await;
     assert_eq!(output.code, Some(1), "{}", output.err);
     assert!(output.err.contains("reversed the request"), "{}", output.err);
 }
@@ -77,7 +78,8 @@ async fn host_wait_without_quorum_exits_69() {
     let no_quorum = fleet::stale(waiting.clone(), fleet::without_h2("no answer from h2"));
     for verb in ["drain", "admit"] {
         let arguments = ["hosts", verb, "h4", "--wait", "--timeout", "1s"];
-        let output = run(&[&agent_with_statuses(vec![waiting.clone(), no_quorum.clone()]).await], &arguments).await;
+        let output =
+            run(&[&agent_with_statuses(vec![waiting.clone(), no_quorum.clone()]).await], &arguments).await;
         assert_eq!(output.code, Some(69), "{verb}: {}{}", output.out, output.err);
         assert!(
             output.err.contains("no answer from h2") && output.err.contains("stays in effect"),

@@ -80,7 +80,11 @@ async fn invalid_times_are_rejected_without_a_request() {
 async fn json_names_the_hosts_that_could_not_filter() {
     let (output, received) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
     assert_eq!(output.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
-    assert_eq!((output.code, received.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
+    assert_eq!(
+        (output.code, received.unwrap().follow),
+        (Some(0), false),
+        "a past range has nothing to follow"
+    );
 }
 
 /// One batch, in which each line's time is also its position.

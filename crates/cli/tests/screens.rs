@@ -95,7 +95,8 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
 #[tokio::test]
 #[ignore = "needs script(1)"]
 async fn command_wider_than_terminal_is_not_wrapped() {
-    let screen = on_terminal(&agent_with_statuses(vec![unhealthy_status(DIR.0)]).await, &["migration", "show"]).await;
+    let screen =
+        on_terminal(&agent_with_statuses(vec![unhealthy_status(DIR.0)]).await, &["migration", "show"]).await;
     let suggested =
         "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
     assert!(screen.lines().any(|line| line == suggested), "{screen}");
@@ -123,21 +124,20 @@ async fn a_printed_id_is_accepted() {
     for (full, short) in [DIR, NIX] {
         let mut history = fleet::history();
         history.rollouts[0].target = Some(fleet::release(full));
-        let agent =
-            FakeAgent::start(Script { status: Some(Ok(unhealthy_status(full))), history, ..Script::default() })
-                .await;
+        let agent = FakeAgent::start(Script {
+            status: Some(Ok(unhealthy_status(full))),
+            history,
+            ..Script::default()
+        })
+        .await;
         for input in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
             let output = run(&[&agent], &[input, &["--reason", "fixed", "--yes"]].concat()).await;
             assert_eq!(output.code, Some(0), "{}", output.err);
-            assert!(
-                !output.out.contains(full) && !output.err.contains(full),
-                "{}{}",
-                output.out,
-                output.err
-            );
+            assert!(!output.out.contains(full) && !output.err.contains(full), "{}{}", output.out, output.err);
         }
         let received = operations(&agent);
-        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &received[..] else {
+        let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &received[..]
+        else {
             panic!("{received:?}")
         };
         assert_eq!([&lifted.release, &resolved.release], [full; 2]);

@@ -13,7 +13,7 @@ use api::{
 use crate::support::{
     agent, fleet,
     operators::{agent_with_statuses, assert_contains},
-    send_end, run, start,
+    run, send_end, start,
 };
 
 /// A rolling reboot: h1 is done, h2 is rebooting, and h3 has no system release.

@@ -14,7 +14,7 @@ use model::{
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{agent, command, end, ended, event, failure, fleet, send_end, run, start, wave, waves};
+use crate::support::{agent, command, end, ended, event, failure, fleet, run, send_end, start, wave, waves};
 
 const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 
@@ -140,7 +140,11 @@ async fn failover_neither_drops_nor_repeats_events() {
     let output = run(&[&first, &second], &WATCH).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert_eq!(waves(&output.out), [8, 9, 10]);
-    assert!(output.out.contains(&first.address().to_string()), "the lost agent should be reported: {}", output.out);
+    assert!(
+        output.out.contains(&first.address().to_string()),
+        "the lost agent should be reported: {}",
+        output.out
+    );
 }
 
 #[tokio::test]

@@ -362,14 +362,14 @@ fn process_settings_are_parsed_and_validated() {
 #[test]
 fn terraform_generated_config_is_valid() {
     let terraform = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
-    let text =
-        |file: &str| fs::read_to_string(terraform.join(file)).expect("read the Terraform fixture");
+    let text = |file: &str| fs::read_to_string(terraform.join(file)).expect("read the Terraform fixture");
     // The host-specific keys, which Terraform does not write.
     let host =
         "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
     let fleet = text("fleet/tests/fleet.toml");
     let service = text("service/tests/service.toml");
-    let settings = read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("valid configuration");
+    let settings =
+        read(&[("host", host), ("fleet", &fleet), ("service", &service)]).expect("valid configuration");
     assert_eq!(settings.services[&"web".parse().unwrap()].secrets.len(), 2);
     let nix = text("fleet/tests/nix.toml");
     read(&[("host", host), ("fleet", &fleet), ("nix", &nix)]).expect("valid configuration");

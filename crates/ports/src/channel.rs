@@ -213,9 +213,13 @@ mod tests {
         }
         let file: Address = "file:///srv/web".parse().unwrap();
         assert_eq!(file, Address::File("/srv/web".into()));
-        let Ok(Address::Http(web)) = "http://[::1]:8080/web".parse::<Address>() else { panic!("expected a web address") };
+        let Ok(Address::Http(web)) = "http://[::1]:8080/web".parse::<Address>() else {
+            panic!("expected a web address")
+        };
         assert_eq!((web.host(), web.port(), web.path.as_str()), ("::1", Some(8080), "/web"));
-        let Ok(Address::Https(web)) = "https://a.b/".parse::<Address>() else { panic!("expected a web address") };
+        let Ok(Address::Https(web)) = "https://a.b/".parse::<Address>() else {
+            panic!("expected a web address")
+        };
         assert_eq!((web.host(), web.port(), web.path.as_str()), ("a.b", None, "/"));
     }
 

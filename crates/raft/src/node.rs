@@ -313,7 +313,7 @@ mod tests {
     use super::*;
     use crate::{
         runtime::Runtime,
-        testing::{TallyCommand, Tally},
+        testing::{Tally, TallyCommand},
     };
 
     #[tokio::test]

@@ -179,8 +179,14 @@ mod tests {
         assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "a repeated part is ignored");
-        assert_eq!(parts.finish(&transfer_info(1, "a", 10), 9, b"!".to_vec(), &whole), Err(PartError::Missing));
-        assert_eq!(parts.finish(&transfer_info(1, "b", 7), 6, b"!".to_vec(), &whole), Err(PartError::Missing));
+        assert_eq!(
+            parts.finish(&transfer_info(1, "a", 10), 9, b"!".to_vec(), &whole),
+            Err(PartError::Missing)
+        );
+        assert_eq!(
+            parts.finish(&transfer_info(1, "b", 7), 6, b"!".to_vec(), &whole),
+            Err(PartError::Missing)
+        );
         assert_eq!(parts.finish(&a, 6, b"!".to_vec(), &whole), Ok(b"onetwo!".to_vec()));
         assert_eq!(
             parts.finish(&a, 6, b"!".to_vec(), &whole),
@@ -206,8 +212,15 @@ mod tests {
         assert_eq!(parts.take(&transfer_info(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
         assert_eq!(parts.take(&transfer_info(1, "a", 5), 0, b"one"), Ok(3));
         assert_eq!(parts.take(&transfer_info(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
-        assert_eq!(parts.finish(&transfer_info(1, "a", 5), 3, b"two".to_vec(), ""), Err(PartError::Overrun(5)));
-        assert_eq!(parts.take(&transfer_info(1, "a", 6), 3, b"two"), Ok(0), "part with a different size should be ignored");
+        assert_eq!(
+            parts.finish(&transfer_info(1, "a", 5), 3, b"two".to_vec(), ""),
+            Err(PartError::Overrun(5))
+        );
+        assert_eq!(
+            parts.take(&transfer_info(1, "a", 6), 3, b"two"),
+            Ok(0),
+            "part with a different size should be ignored"
+        );
         assert_eq!(parts.slot().transfer.as_ref().map(|transfer| transfer.state.len()), Some(3));
     }
 

@@ -16,7 +16,8 @@ async fn followers_know_the_elected_leader() {
     assert_eq!(group.wait_for_convergence(later).await.sum, 5);
 
     for name in group.hosts.keys().filter(|name| **name != leader) {
-        let status = group.wait_for_status(name, "knows its leader", |now| now.leader.as_ref() == Some(&leader)).await;
+        let status =
+            group.wait_for_status(name, "knows its leader", |now| now.leader.as_ref() == Some(&leader)).await;
         assert_eq!(status.role, Role::Follower);
         assert_eq!(status.voters.len(), 3);
         assert!(status.peers.is_empty());
@@ -187,7 +188,8 @@ async fn returning_follower_does_not_unseat_leader() {
     group.network.cut(&isolated);
     // Long enough for the follower to attempt several elections, each of which pre-vote must stop.
     let long = group.timers.election_max * 3;
-    let silent = |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some_and(|at| at.elapsed() > long);
+    let silent =
+        |now: &raft::RaftStatus| now.peers[&isolated].last_contact.is_some_and(|at| at.elapsed() > long);
     group.wait_for_status(&leader, "has lost contact with the follower", silent).await;
     let revision = group.commit(TallyCommand::Add(1)).await;
     group.network.heal(&isolated);
@@ -215,8 +217,10 @@ async fn concurrent_proposals_apply_in_one_order() {
     assert_eq!(answers.iter().map(|(_, sum)| *sum).collect::<Vec<_>>(), (1..=200).collect::<Vec<_>>());
     let last = answers.last().unwrap().0;
     assert_eq!(group.wait_for_convergence(last).await.applied, 200);
-    wait_for(group.hosts[&leader].node.status(), "the status catches up", |now| now.last_applied >= Some(last))
-        .await;
+    wait_for(group.hosts[&leader].node.status(), "the status catches up", |now| {
+        now.last_applied >= Some(last)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,5 +247,9 @@ async fn leader_losing_unflushed_entries_loses_no_commit() {
         group.commit(TallyCommand::Add(10000)).await;
     }
     let revision = group.commit(TallyCommand::Add(10000)).await;
-    assert_eq!(group.wait_for_convergence(revision).await.sum, 51111, "every node has all acknowledged entries");
+    assert_eq!(
+        group.wait_for_convergence(revision).await.sum,
+        51111,
+        "every node has all acknowledged entries"
+    );
 }

@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::common::{CALL_TIMEOUT, TallyCommand, Tally, WAIT_TIMEOUT, id, wait_for};
+use crate::common::{CALL_TIMEOUT, Tally, TallyCommand, WAIT_TIMEOUT, id, wait_for};
 use raft::{Compaction, Node, Options, Role};
 use rand::RngExt as _;
 use tempfile::TempDir;

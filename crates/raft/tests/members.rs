@@ -17,8 +17,9 @@ async fn snapshot_may_exceed_default_message_size() {
     for _ in 0..60 {
         group.commit(TallyCommand::Add(1)).await;
     }
-    let status =
-        group.wait_for_status(&leader, "has purged its log", |now| now.purged > Some(model::Revision(20))).await;
+    let status = group
+        .wait_for_status(&leader, "has purged its log", |now| now.purged > Some(model::Revision(20)))
+        .await;
     assert!(status.snapshot >= status.purged);
 
     group.start("b").await;
@@ -27,7 +28,8 @@ async fn snapshot_may_exceed_default_message_size() {
     let revision = group.commit(TallyCommand::Add(40)).await;
     let state = group.wait_for_convergence(revision).await;
     assert_eq!((state.sum, state.notes.len()), (100, 6));
-    let status = group.wait_for_status(&id("b"), "is a learner", |now| now.learners.contains_key(&id("b"))).await;
+    let status =
+        group.wait_for_status(&id("b"), "is a learner", |now| now.learners.contains_key(&id("b"))).await;
     assert_eq!(status.role, Role::Learner);
     assert!(status.purged.is_some(), "learner should receive a snapshot");
 
@@ -109,7 +111,9 @@ async fn lagging_learner_is_removable_but_not_promoted() {
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, lag: 1.., .. } if node == id("ghost")));
     assert_eq!(node.status().borrow().voters.len(), 1);
     node.remove_learner(id("ghost"), CALL_TIMEOUT).await.unwrap();
-    group.wait_for_status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing).await;
+    group
+        .wait_for_status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,7 +160,9 @@ async fn shutdown_transfers_leadership_and_unlocks_file() {
     node.shutdown().await;
     let successor = node.status().borrow().leader.clone();
     assert!(successor.is_some_and(|successor| successor != old), "shutdown should transfer leadership");
-    group.wait_for_status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none()).await;
+    group
+        .wait_for_status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none())
+        .await;
     let refused = node.propose(TallyCommand::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Stopped { .. }));
     node.shutdown().await;
@@ -195,7 +201,8 @@ async fn add_learner_updates_existing_member_address() {
     group.hosts[&leader].node.add_learner(moved.clone(), after, CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(TallyCommand::Add(10)).await;
     assert_eq!(group.wait_for_convergence(revision).await.sum, 11);
-    let status = group.wait_for_status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;
+    let status =
+        group.wait_for_status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;
     assert!(status.voters.contains_key(&moved), "moved node should remain a voter");
 }
 

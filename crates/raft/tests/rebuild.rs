@@ -1,6 +1,6 @@
 //! Rebuilding a group from one surviving node.
 
-use crate::common::{CALL_TIMEOUT, Group, TallyCommand, Tally, WAIT_TIMEOUT, id};
+use crate::common::{CALL_TIMEOUT, Group, Tally, TallyCommand, WAIT_TIMEOUT, id};
 use model::{ClusterId, Revision};
 use raft::{Compaction, NodeId, OpenError, Role};
 

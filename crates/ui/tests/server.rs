@@ -151,7 +151,10 @@ async fn other_sites_may_only_navigate_to_the_page() {
 async fn only_get_is_allowed() {
     with_fixture(async |fixture| {
         for method in ["POST", "PUT", "DELETE", "OPTIONS"] {
-            assert_eq!(code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await), "405");
+            assert_eq!(
+                code(&fixture.send(&format!("{method} {}", fixture.root), &fixture.host, &[]).await),
+                "405"
+            );
         }
     })
     .await;

@@ -125,7 +125,8 @@ impl Machine {
             ("units", "/etc/systemd/system"),
             ("conf", "/etc/systemd/system.conf.d"),
         ];
-        let mounts = mounts.map(|(folder, target)| format!("--bind={}:{target}", self.disk.join(folder).display()));
+        let mounts =
+            mounts.map(|(folder, target)| format!("--bind={}:{target}", self.disk.join(folder).display()));
         arguments.extend(mounts);
         if self.options.root.is_none() {
             arguments.extend(foreign::hidden()?);
@@ -180,7 +181,8 @@ fn wait_for_boot(launcher: &mut Child, states: &[&str]) -> Result<i32> {
         if let Some(status) = launcher.try_wait().context("poll systemd-nspawn")? {
             bail!("systemd-nspawn exited: {status}");
         }
-        if let Some(init_pid) = children(launcher.id())?.into_iter().find(|child| is_in_state(*child, states)) {
+        if let Some(init_pid) = children(launcher.id())?.into_iter().find(|child| is_in_state(*child, states))
+        {
             return Ok(init_pid);
         }
         ensure!(Instant::now() < deadline, "its units are not started after {} s", WAIT_TIMEOUT.as_secs());

@@ -62,7 +62,10 @@ impl Net {
     pub(crate) fn lost(&self) -> Result<u64> {
         let rules = run(&["nft", "list chain bridge lab losses"])?;
         let counted = rules.split_once("counter packets ").and_then(|(_, rest)| rest.split(' ').next());
-        counted.with_context(|| format!("missing counter in {rules}"))?.parse().context("parse the frame count")
+        counted
+            .with_context(|| format!("missing counter in {rules}"))?
+            .parse()
+            .context("parse the frame count")
     }
 
     /// Removes all partitions and frame loss.

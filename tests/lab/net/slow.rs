@@ -20,7 +20,7 @@ use rustix::{
     fs::{CWD, FileType, Mode, makedev, mknodat},
 };
 
-use super::{Net, BRIDGE, link_name, run};
+use super::{BRIDGE, Net, link_name, run};
 
 /// The largest read from a tap, including the kernel's header.
 const MAX_FRAME_BYTES: usize = 70_000;
@@ -88,10 +88,15 @@ fn tap(end: &str, name: &str, nodes: &Path) -> Result<File> {
     // /sys shows the network namespace in which it was mounted.
     let script = format!("mount -t sysfs sysfs /sys && cat /sys/class/net/{name}/tap*/dev");
     let numbers = run(&["unshare", "--mount", "--propagation", "private", "sh", "-c", &script])?;
-    let (major, minor) = numbers.trim().split_once(':').with_context(|| format!("parse the device number of {name}"))?;
+    let (major, minor) =
+        numbers.trim().split_once(':').with_context(|| format!("parse the device number of {name}"))?;
     let node: PathBuf = nodes.join(name);
-    let device = makedev(major.parse().context("parse the major number")?, minor.parse().context("parse the minor number")?);
-    mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device).context("create a node")?;
+    let device = makedev(
+        major.parse().context("parse the major number")?,
+        minor.parse().context("parse the minor number")?,
+    );
+    mknodat(CWD, &node, FileType::CharacterDevice, Mode::RUSR | Mode::WUSR, device)
+        .context("create a node")?;
     fs::OpenOptions::new().read(true).write(true).open(&node).with_context(|| format!("open the tap {name}"))
 }
 

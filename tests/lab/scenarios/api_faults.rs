@@ -12,7 +12,7 @@ use demo::releases::Recipe;
 use fakeaws::{Credentials, Fault, FaultKind, GroupOptions, Settings};
 use tokio::time::sleep;
 
-use super::{start_rollout_on, wait_for_release, run_with_layout};
+use super::{run_with_layout, start_rollout_on, wait_for_release};
 use crate::{
     fleet::{Lab, WEB, instance},
     layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
@@ -60,7 +60,9 @@ impl Outage {
                 let fault = Fault::of("elasticloadbalancing:*", kind).by(host).lasting(time);
                 lab.cloud.add_fault(&fault).await.context("inject a fault")
             }
-            Self::Credentials => lab.cloud.set_credentials(Credentials::Expired).await.context("expire the credentials"),
+            Self::Credentials => {
+                lab.cloud.set_credentials(Credentials::Expired).await.context("expire the credentials")
+            }
         }
     }
 
@@ -68,7 +70,9 @@ impl Outage {
         match self {
             // They end by themselves.
             Self::PerHost(_) => Ok(()),
-            Self::Credentials => lab.cloud.set_credentials(Credentials::Valid).await.context("renew the credentials"),
+            Self::Credentials => {
+                lab.cloud.set_credentials(Credentials::Valid).await.context("renew the credentials")
+            }
         }
     }
 }

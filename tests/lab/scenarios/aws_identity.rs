@@ -5,7 +5,7 @@ use demo::releases::Recipe;
 use fakeaws::{AccessKey, Fault, FaultKind, NewKey};
 use tokio::process::Command;
 
-use super::{POLICY, push_expecting, has_host, run_scenario};
+use super::{POLICY, has_host, push_expecting, run_scenario};
 use crate::{
     fleet::{AGENT_PORT, Lab, instance},
     machine::MachineOptions,

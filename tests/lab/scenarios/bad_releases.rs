@@ -5,7 +5,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use demo::releases::{Bad, Recipe};
 
-use super::{POLICY, TWO_SLOTS, wait_for_release, push_expecting, wait_until_in_service, run_ok, run_scenario};
+use super::{
+    POLICY, TWO_SLOTS, push_expecting, run_ok, run_scenario, wait_for_release, wait_until_in_service,
+};
 use crate::{
     fleet::{Lab, WEB, instance},
     machine::MachineOptions,

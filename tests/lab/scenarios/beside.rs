@@ -12,7 +12,9 @@ use model::host::{Ledger, Retirement, Step, Stored};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
-use super::{start_rollout_on, wait_for_release, power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service};
+use super::{
+    power_loss::slow_recipe, run_ok, run_with_layout, scale_in, service, start_rollout_on, wait_for_release,
+};
 use crate::{
     fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
     layout::{Layout, SERVICE_PORT, ServiceConfig, instances},

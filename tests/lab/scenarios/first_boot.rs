@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use serde_json::Value;
 
-use super::{wait_for_release, run_unbooted};
+use super::{run_unbooted, wait_for_release};
 use crate::{
     fleet::{Lab, WEB},
     layout::{Layout, ServiceConfig},

@@ -49,7 +49,10 @@ async fn dockerfile_example_deploys_and_fails_no_request() -> Result<()> {
             .await
         };
 
-        assert_contains(&step("Set up the hosts", 0).await?, &["h1: installing runc", "h3: installing runc"])?;
+        assert_contains(
+            &step("Set up the hosts", 0).await?,
+            &["h1: installing runc", "h3: installing runc"],
+        )?;
         step("Deploy", 0).await?;
         wait_for_title("Shop").await?;
         let load = internet.start_load();
@@ -81,7 +84,8 @@ fn write_project(user: &Workstation) -> Result<()> {
     let project = user.home.join("shop");
     fs::create_dir(&project)?;
     for text in code_blocks(PAGE, "The project") {
-        let name = text.lines().next().and_then(|line| line.strip_prefix("# ")).context("missing file name")?;
+        let name =
+            text.lines().next().and_then(|line| line.strip_prefix("# ")).context("missing file name")?;
         fs::write(project.join(name), text)?;
     }
     fs::write(user.home.join("prod.env"), format!("DATABASE_URL={}\n", Database::url()))?;

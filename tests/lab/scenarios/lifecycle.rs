@@ -185,7 +185,10 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
             ("people.bob.role = 'viewer'", "h2: check the configuration"),
         ] {
             write(text)?;
-            assert_contains(&user.over_ssh("hosts configure mine.toml", 5).await?, &[cause, "no host was changed"])?;
+            assert_contains(
+                &user.over_ssh("hosts configure mine.toml", 5).await?,
+                &[cause, "no host was changed"],
+            )?;
         }
         ensure!(user.snapshot()? == before, "a host was changed");
         user.shell(1, "mv /root/tls.key /etc/deployinator/tls/")?;
@@ -223,11 +226,17 @@ async fn failed_configure_restores_the_previous_file() -> Result<()> {
 async fn hand_over(user: &Workstation) -> Result<()> {
     assert_contains(&user.over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
     let request = user.cli_as("bob", "people join", 0).await?;
-    let command = request.split('`').find_map(|it| it.strip_prefix("deployinator ")).context("missing command in the output")?;
+    let command = request
+        .split('`')
+        .find_map(|it| it.strip_prefix("deployinator "))
+        .context("missing command in the output")?;
     user.over_ssh(command, 0).await?;
     let invitation = format!("{FOLDER}/people/bob/prod-bob.json");
     ensure!(!fs::read_to_string(user.home.join(&invitation))?.contains("PRIVATE"));
-    assert_contains(&user.cli_as("eve", &format!("people join {invitation}"), 5).await?, &["not on this machine"])?;
+    assert_contains(
+        &user.cli_as("eve", &format!("people join {invitation}"), 5).await?,
+        &["not on this machine"],
+    )?;
     user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
     assert_contains(&user.cli_as("bob", "whoami", 0).await?, &["bob", "deployer"])?;
 
@@ -241,7 +250,10 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     let changed = user.over_ssh("people add bob --role operator", 0).await?;
     assert_contains(&changed, &["role operator of web", "before: deployer of web"])?;
     user.over_ssh("people add bob --role admin --all-services", 0).await?;
-    assert_contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
+    assert_contains(
+        &user.over_ssh("ca renew", 0).await?,
+        &["prod-bob.json", "ann: your certificate is renewed"],
+    )?;
     user.cli_as("bob", &format!("people join {invitation}"), 0).await?;
     assert_contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
     user.cli_as("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::{start_rollout, wait_for_release, run_scenario, wait_for_holder, wait_for_phase};
+use super::{run_scenario, start_rollout, wait_for_holder, wait_for_phase, wait_for_release};
 use crate::{
     fleet::{Lab, instance},
     machine::kill,

@@ -11,7 +11,10 @@ use demo::releases::Recipe;
 use serde_json::Value;
 use tokio::{net::TcpStream, time::sleep};
 
-use super::{TWO_SLOTS, start_rollout, wait_for_release, push_expecting, wait_until_in_service, run_scenario, wait_for_holder};
+use super::{
+    TWO_SLOTS, push_expecting, run_scenario, start_rollout, wait_for_holder, wait_for_release,
+    wait_until_in_service,
+};
 use crate::{
     fleet::{AGENT_PORT, Lab, WEB, instance},
     traffic::Traffic,

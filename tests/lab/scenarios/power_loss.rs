@@ -7,7 +7,7 @@ use api::v1::{HostPhase, StatusRequest, StatusResponse};
 use demo::{programs::Programs, releases::Recipe};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{POLICY, start_rollout_on, wait_for_release, run_scenario};
+use super::{POLICY, run_scenario, start_rollout_on, wait_for_release};
 use crate::{
     fleet::{Lab, WAIT_TIMEOUT, WEB, instance},
     traffic::Traffic,
@@ -51,7 +51,8 @@ async fn wait_for_next_step(lab: &Lab, steps: &BTreeSet<HostPhase>, hit: &[usize
         let status = status(lab).await;
         ensure!(Instant::now() < deadline, "waited for one of {steps:?}: {status:?}");
         if let Ok(status) = &status {
-            let web = status.services.iter().find(|service| service.service == WEB).context("missing service")?;
+            let web =
+                status.services.iter().find(|service| service.service == WEB).context("missing service")?;
             let step = |name: &str| {
                 let change = web.hosts.iter().find(|host| host.host == name)?.change.as_ref()?;
                 steps.contains(&change.phase()).then_some(change.phase())

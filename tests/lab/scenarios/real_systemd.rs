@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use demo::programs::Programs;
 use tests::copy_system_units;
 
-use super::{wait_for_release, wait_until_in_service, run_ok, run_with_layout, wait_for_phase};
+use super::{run_ok, run_with_layout, wait_for_phase, wait_for_release, wait_until_in_service};
 use crate::{
     fleet::{Lab, WEB, instance},
     layout::{Layout, SERVICE_PORT, ServiceConfig, instances},
@@ -81,7 +81,8 @@ async fn draining(lab: &Lab, host: usize) -> Result<Process> {
 #[tokio::test(flavor = "multi_thread")]
 async fn service_survives_agent_restart_and_host_reboot() -> Result<()> {
     let extra_config = format!("limits = {{ open_files = {OPEN_FILES}, memory_bytes = {MEMORY_BYTES} }}\n");
-    let services = vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE_PORT, instances()) }];
+    let services =
+        vec![ServiceConfig { extra_config, ..ServiceConfig::behind(WEB, SERVICE_PORT, instances()) }];
     run_with_layout(Layout { hosts: 2, services, ..Layout::default() }, async |lab: &mut Lab| {
         let host = install(lab).await?;
         let name = instance(lab.hosts[host].number);

@@ -6,7 +6,10 @@ use anyhow::{Context, Result, ensure};
 use demo::releases::Recipe;
 use fakeaws::Act;
 
-use super::{POLICY, start_rollout, start_rollout_on, wait_for_release, has_host, run_scenario, service, wait_for_phase};
+use super::{
+    POLICY, has_host, run_scenario, service, start_rollout, start_rollout_on, wait_for_phase,
+    wait_for_release,
+};
 use crate::{
     fleet::{Lab, WEB, instance},
     layout::SERVICE_PORT,

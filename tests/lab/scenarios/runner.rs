@@ -10,11 +10,11 @@ use demo::{
 };
 
 use super::{
-    wait_for_release,
     first_boot::history,
     real_systemd::run_on_host,
     run_unbooted,
     userdata::{count_in_console, wait_for_console},
+    wait_for_release,
 };
 use crate::{
     builder::expression,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use fakeaws::{Fault, FaultKind, SCALING_TAG, ScalingOptions, TerminationHook};
 
-use super::{start_rollout, wait_for_release, has_host, run_with_layout, wait_for_holder};
+use super::{has_host, run_with_layout, start_rollout, wait_for_holder, wait_for_release};
 use crate::{
     fleet::{Lab, TAG, instance},
     layout::Layout,

@@ -96,7 +96,10 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
     let edited = user.snapshot()?.remove(1);
     let service = user.hosts[0].pids_of("http.server")?;
 
-    assert_contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
+    assert_contains(
+        &user.setup("root@h4", 0).await?,
+        &["h1, h2, h3, h4", "h2: your edited inventory is kept"],
+    )?;
     ensure!(user.snapshot()?[1] == edited, "an edit was overwritten");
     ensure!(user.hosts[0].pids_of("http.server")? == service, "the service was restarted");
     for host in [0, 3] {
@@ -192,7 +195,10 @@ async fn setup_resumes_and_never_forms_a_second_cluster() -> Result<()> {
         user.setup(&format!("h1 {WEB}"), 0).await?;
         let cluster = cluster_of(user, 0)?;
 
-        assert_contains(&user.setup(&format!("h1 {WEB} --fleet other"), 5).await?, &["not the CA of fleet other"])?;
+        assert_contains(
+            &user.setup(&format!("h1 {WEB} --fleet other"), 5).await?,
+            &["not the CA of fleet other"],
+        )?;
         user.shell(0, "systemctl stop deployinatord")?;
         assert_contains(&user.setup("h2 h3", 69).await?, &["cluster does not answer"])?;
         user.setup("h1", 0).await?;

@@ -52,7 +52,8 @@ async fn call_repeatedly(api: String) {
         format!("AWS4-HMAC-SHA256 Credential={TOOL}/20260101/{region}/elasticloadbalancing/aws4_request");
     loop {
         let request = Request::post("/").header("host", &api).header("authorization", &scope);
-        let request = request.body(Full::new(Bytes::from(REQUEST_BODY))).expect("the request should be valid");
+        let request =
+            request.body(Full::new(Bytes::from(REQUEST_BODY))).expect("the request should be valid");
         let accepted = send(&api, request).await.is_ok_and(|reply| reply.response.status().is_success());
         if !accepted {
             sleep(PAUSE).await;

@@ -99,7 +99,10 @@ async fn root_takes_over_a_fleet_after_the_laptop_is_lost() -> Result<()> {
         user.cli_as("bob", "push ./two --wait", 0).await?;
         wait_for_page(user, &internet, &format!("two {SECRET} upload")).await?;
         user.over_ssh("ca renew --days 20", 0).await?;
-        assert_contains(&user.cli_as("bob", "history", 0).await?, &["warning: the certificate of h", "ca renew"])?;
+        assert_contains(
+            &user.cli_as("bob", "history", 0).await?,
+            &["warning: the certificate of h", "ca renew"],
+        )?;
         load.check("a new CA, a push and a renewal", 0)?;
         drop(load);
         replace_without_a_dead_host(user).await

@@ -8,7 +8,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::{POLICY, start_rollout_on, wait_for_release_on, run_scenario, run_with_layout, service, wait_for_phase};
+use super::{
+    POLICY, run_scenario, run_with_layout, service, start_rollout_on, wait_for_phase, wait_for_release_on,
+};
 use crate::{
     fleet::{Lab, WEB},
     layout::{Layout, SERVICE_PORT, ServiceConfig, instances},

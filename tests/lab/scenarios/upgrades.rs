@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{wait_for_release, real_systemd::run_on_host, run_ok, userdata::package};
+use super::{real_systemd::run_on_host, run_ok, userdata::package, wait_for_release};
 use crate::{
     fleet::{AGENT_PORT, Lab},
     traffic::Traffic,

@@ -16,12 +16,11 @@ use demo::{
 use serde_json::{Value, json};
 
 use super::{
-    wait_for_release, wait_until_in_service,
     real_systemd::run_on_host,
     run_ok, run_unbooted,
     runner::NIXOS,
     scale_in::{add_to_group, make_group, scale_in},
-    upgrades,
+    upgrades, wait_for_release, wait_until_in_service,
 };
 use crate::{
     fleet::{Lab, WEB, instance},
@@ -163,7 +162,8 @@ async fn bare_hosts_form_a_fleet_from_userdata() -> Result<()> {
 
 async fn cloud_init_scenario(lab: &mut Lab) -> Result<()> {
     let package = package(lab, "0.1.0")?;
-    let sum = String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("decode the checksum")?;
+    let sum =
+        String::from_utf8(pipe(&mut Command::new("sha256sum"), &package)?).context("decode the checksum")?;
     let config = configuration(lab);
     let sum = &sum[..64];
     let url = format!("s3://{BUCKET}/deployinator-0.1.0-x86_64.tar.gz");

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions};
 use tokio::process::{Child, Command};
 
-use super::{CHECK_INTERVAL, CHECK_PORT, TMPFS, SERVICE_PORT};
+use super::{CHECK_INTERVAL, CHECK_PORT, SERVICE_PORT, TMPFS};
 use crate::net::{self, LAB_ADDRESS};
 
 const PORT: u16 = 8000;

@@ -98,8 +98,7 @@ impl Definition {
 
     /// Sets a static inventory of this many hosts.
     pub(crate) fn static_inventory(self, hosts: u8) -> Self {
-        let host =
-            |it| json!({ "host": net::namespace(it), "address": format!("{}:{AGENT_PORT}", net::address(it)) });
+        let host = |it| json!({ "host": net::namespace(it), "address": format!("{}:{AGENT_PORT}", net::address(it)) });
         self.set("inventory", json!({ "kind": "static", "hosts": (1..=hosts).map(host).collect::<Value>() }))
     }
 

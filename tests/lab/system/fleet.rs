@@ -107,7 +107,8 @@ impl Fleet {
         let name = &host.name;
         let etc = host.root.join("etc/deployinator");
         self.user.output(&format!("deployinator ca host {name}; mv {name} {}/tls", etc.display())).await?;
-        let identity = format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT_PORT}\"\n", net::address(number));
+        let identity =
+            format!("[agent]\nhost = \"{name}\"\nlisten = \"{}:{AGENT_PORT}\"\n", net::address(number));
         fs::write(etc.join("20-host.toml"), identity)?;
         Ok(host)
     }

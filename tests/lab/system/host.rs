@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use model::system::trial::Trial;
 use rustix::process::Signal;
 
-use super::{FILES, TMPFS, SHARED};
+use super::{FILES, SHARED, TMPFS};
 use crate::{
     machine::{cgroup, children, kill},
     net::{self, Net},

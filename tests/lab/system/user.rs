@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Definition, FILES, TMPFS, SHARED, definition::write_file};
+use super::{Definition, FILES, SHARED, TMPFS, definition::write_file};
 use crate::{
     builder::{Builder, NIX_CONFIG},
     cache::Cache,

@@ -24,7 +24,10 @@ async fn assert_fails(fixture: &TestFleet, step: &str, expected: &str) -> Result
     let (code, lines) = check(fixture, &fixture.fleet.agents[0]).await?;
     let failed: Vec<_> = lines.iter().filter(|line| !line.starts_with("ok: ")).collect();
     assert_eq!((code, failed.len()), (69, 1), "{lines:#?}");
-    assert!(failed[0].starts_with(&format!("failed: {step}: ")) && failed[0].contains(expected), "{lines:#?}");
+    assert!(
+        failed[0].starts_with(&format!("failed: {step}: ")) && failed[0].contains(expected),
+        "{lines:#?}"
+    );
     Ok(())
 }
 

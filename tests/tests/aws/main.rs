@@ -1,10 +1,10 @@
 //! Agents against a fake AWS: discovery by tag, and rollouts behind an ALB under load.
 
 mod alarms;
-mod at_rest;
 mod buckets;
 mod connectivity;
 mod discovery;
+mod idle;
 mod keys;
 mod lifecycle_hooks;
 mod profiles;
@@ -375,7 +375,10 @@ async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
     let enough_reads =
         async || readers(&cloud).await.ok().filter(|readers| readers.iter().any(|(_, calls)| *calls > 2));
     let readers = poll_until("a host reads the channel", enough_reads).await?;
-    assert!(readers.len() == 1 && readers[0].0 == leader, "only {leader} should read the channel: {readers:?}");
+    assert!(
+        readers.len() == 1 && readers[0].0 == leader,
+        "only {leader} should read the channel: {readers:?}"
+    );
 
     let trouble = |status: &v1::StatusResponse| {
         let channel = status.services.first().and_then(|web| web.channel.clone());

@@ -28,7 +28,8 @@ async fn register_by_hand(cloud: &Cloud, ip: &str) -> Result<()> {
         "AWS4-HMAC-SHA256 Credential=AKIDHAND/20260101/eu-central-1/elasticloadbalancing/aws4_request";
     let request = Request::post("/").header("host", authority).header("authorization", scope);
     let request = request.body(Full::new(Bytes::from(form)))?;
-    let answer = localbalancer::http::send(authority, request).await.context("register the target manually")?;
+    let answer =
+        localbalancer::http::send(authority, request).await.context("register the target manually")?;
     ensure!(answer.response.status() == 200, "{:?}", answer.response);
     Ok(())
 }

@@ -8,7 +8,7 @@ use tests::{TestFleet, answer, poll_until};
 
 use crate::{
     page::Page,
-    site::{BACKUPS, Site, load, assert_no_failures},
+    site::{BACKUPS, Site, assert_no_failures, load},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/django.md"));

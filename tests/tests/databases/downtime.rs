@@ -12,7 +12,7 @@ use tokio::{
 use crate::{
     notes::CREATE_TABLE,
     page::Page,
-    site::{BACKUPS, Site, load, assert_no_failures},
+    site::{BACKUPS, Site, assert_no_failures, load},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/stop-migrate-start.md"));
@@ -194,8 +194,10 @@ async fn one_command_retries_a_migration_for_both_services() -> Result<()> {
     host.build("body", &format!("SELECT FROM permit; {RENAME}"))?;
     let advice = host.site.follow(PAGE, "Deploy", 3).await?;
     host.site.run("psql -c 'CREATE TABLE permit ()'", 0).await?;
-    let retry =
-        advice.split('`').find(|text| text.starts_with("deployinator migration retry")).context("missing advice")?;
+    let retry = advice
+        .split('`')
+        .find(|text| text.starts_with("deployinator migration retry"))
+        .context("missing advice")?;
     host.site.run(&retry.replace("WHY", "fixed --yes --wait"), 0).await?;
     host.assert_ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(2)).await?;
     host.assert_both_serve(&host.site.release().await?).await

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 use crate::{
     page::Page,
-    site::{Site, load, assert_no_failures},
+    site::{Site, assert_no_failures, load},
 };
 
 const PAGE: Page = Page(include_str!("../../../docs/examples/rails.md"));

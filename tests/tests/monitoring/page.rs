@@ -38,7 +38,8 @@ async fn paste(fixture: &TestFleet, command: &str) -> Result<()> {
 }
 
 fn signal(page: &Page, signal: Signal) -> Result<()> {
-    let pid = page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("invalid process id")?;
+    let pid =
+        page.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("invalid process id")?;
     Ok(kill_process(pid, signal)?)
 }
 

@@ -88,7 +88,11 @@ async fn store_path_is_fetched_pinned_migrated_and_served() -> Result<()> {
     let roots = nix.run("nix-store", &["--query", "--roots", &first]);
     for agent in &fixture.fleet.agents {
         let root = agent.state.join("nix/roots").join(&release.id);
-        assert!(roots.contains(root.to_str().context("missing path")?), "{} is not in {roots}", root.display());
+        assert!(
+            roots.contains(root.to_str().context("missing path")?),
+            "{} is not in {roots}",
+            root.display()
+        );
     }
     Ok(())
 }

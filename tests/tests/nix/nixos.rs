@@ -235,7 +235,10 @@ fn package_installs_units_and_its_sources_exist() -> Result<()> {
 fn checked(fixture: &NixosFixture, module: &str, name: &str, other: &str) -> Result<[Output; 2]> {
     let folder = fixture.nix.path("etc/deployinator");
     fs::create_dir_all(&folder)?;
-    fs::copy(fixture.evaluated(module, FILE)?.as_str().context("missing path")?, folder.join("10-nixos.toml"))?;
+    fs::copy(
+        fixture.evaluated(module, FILE)?.as_str().context("missing path")?,
+        folder.join("10-nixos.toml"),
+    )?;
     let agent = Programs::find()?.agent;
     let check = || std::process::Command::new(&agent).args(["check", "--config"]).arg(&folder).output();
     let alone = check()?;
@@ -274,7 +277,8 @@ fn hosts_on_ec2_use_tls_by_default_and_need_an_admin() -> Result<()> {
         (r#"tls = [ "aws" "/tls" ];"#, r#""tls" = ["aws", "/tls"]"#),
     ] {
         // The admin may be in the other file.
-        let more = format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};");
+        let more =
+            format!("requiredFiles = [ \"20-fleet.toml\" ]; settings.transport = {{ {module_args} }};");
         let written =
             fs::read_to_string(fixture.evaluated(&module(&more), FILE)?.as_str().context("missing path")?)?;
         assert!(written.contains(&format!("\"transport\" = {{ {expected} }}")), "{written}");

@@ -75,11 +75,12 @@ async fn agent_is_upgraded(setup: Setup) -> Result<()> {
     for agent in &mut fixture.fleet.agents {
         agent.program = Some(bin.join("deployinatord"));
     }
-    let failures = run_with_disturbance(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
-        install_programs(&bin)?;
-        site.fixture.fleet.stop(number).await?;
-        start_agent(&mut site.fixture, number).await
-    });
+    let failures =
+        run_with_disturbance(Site::start_on(fixture, setup).await?, setup, async |site, _, number| {
+            install_programs(&bin)?;
+            site.fixture.fleet.stop(number).await?;
+            start_agent(&mut site.fixture, number).await
+        });
     assert_no_failures(&failures.await?)
 }
 
@@ -98,7 +99,8 @@ async fn responder_is_killed(setup: Setup) -> Result<()> {
 for_setups!(proxy_reloads: haproxy_fleet, caddy_beside, nginx_beside);
 async fn proxy_reloads(setup: Setup) -> Result<()> {
     let site = Site::start(setup).await?;
-    let mut failures = run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
+    let mut failures =
+        run_with_disturbance(site, setup, async |site, _, _| site.proxy.reload().await).await?;
     if setup.proxy == Kind::Caddy {
         // Caddy closes connections that arrive during its reload, even if it has no upstream. A failure of an
         // upstream has another reason: status 502 or 503, or a response that is cut off.

@@ -66,7 +66,10 @@ impl Nginx {
 
     async fn expect(&self, action: &str, code: i32, expected: &str) -> Result<()> {
         let ended = self.call(action).await?;
-        ensure!(ended.0 == code && ended.1.contains(expected), "{action}: {ended:?}, not {code} and {expected:?}");
+        ensure!(
+            ended.0 == code && ended.1.contains(expected),
+            "{action}: {ended:?}, not {code} and {expected:?}"
+        );
         Ok(())
     }
 

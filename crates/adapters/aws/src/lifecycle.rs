@@ -50,7 +50,11 @@ mod tests {
         assert_eq!((found.taker, found.reason.as_str()), (Initiator::Spot, reason));
         assert_eq!(notice(None, Some("soon")).expect("missing notice").taker, Initiator::Spot);
         for state in ["Terminated", "Warmed:Terminated"] {
-            assert_eq!(notice(Some(state), Some(spot)).expect("missing notice").taker, Initiator::Group, "{state}");
+            assert_eq!(
+                notice(Some(state), Some(spot)).expect("missing notice").taker,
+                Initiator::Group,
+                "{state}"
+            );
         }
     }
 

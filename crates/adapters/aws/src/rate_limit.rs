@@ -183,7 +183,8 @@ mod tests {
     #[test]
     fn fleet_polls_less_than_once_a_second() {
         let poll = Duration::from_secs(30);
-        let min_interval = |outcome, pollers| PollSchedule::new(poll).next(outcome, pollers, 0.0).as_secs_f64();
+        let min_interval =
+            |outcome, pollers| PollSchedule::new(poll).next(outcome, pollers, 0.0).as_secs_f64();
         for hosts in [1, 3, 40, 500, 5_000] {
             for outcome in [PollOutcome::Changed, PollOutcome::Same, PollOutcome::Failed] {
                 let together = hosts as f64 / min_interval(outcome, hosts);

@@ -6,7 +6,9 @@ use httpclient::{Limits, Method, Request, StatusCode};
 use ports::{Balancer, Fault, FaultKind, Target, TargetHealth};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::wire::{Counters, ErrorBody, Faults, GroupOptions, TargetName, TargetState, TargetView, is_group_name};
+use crate::wire::{
+    Counters, ErrorBody, Faults, GroupOptions, TargetName, TargetState, TargetView, is_group_name,
+};
 
 /// Timeout for a whole call, including the response body.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -295,7 +295,10 @@ async fn missing_or_changed_source_is_not_staged() {
     fs::remove_dir_all(&root).unwrap();
     let (kind, message) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Permanent);
-    assert!(message.ends_with(&format!("there is no directory {} on this host", root.display())), "{message}");
+    assert!(
+        message.ends_with(&format!("there is no directory {} on this host", root.display())),
+        "{message}"
+    );
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use ports::{ReleaseStore as _, store::Progress};
 
-use test_nix::{TestNix, Recipe};
+use test_nix::{Recipe, TestNix};
 
 const ROUNDS: usize = 5;
 

@@ -86,7 +86,10 @@ async fn probe(spec: &ProbeSpec, address: SocketAddr) -> Result<(), String> {
 
 /// An address with no listener. The kernel is unlikely to reuse the freed port immediately.
 async fn unused_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.and_then(|listener| listener.local_addr()).expect("bind a loopback port")
+    TcpListener::bind("127.0.0.1:0")
+        .await
+        .and_then(|listener| listener.local_addr())
+        .expect("bind a loopback port")
 }
 
 #[tokio::test]

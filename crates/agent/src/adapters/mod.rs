@@ -163,7 +163,8 @@ mod tests {
                 ("20.toml".to_owned(), format!("[service.web]\n{line}\n")),
             ];
             let settings = config::parse("/etc/d", &sources).expect("the configuration should be valid");
-            let message = Adapters::open(&settings).await.err().expect("AWS keys should be rejected").to_string();
+            let message =
+                Adapters::open(&settings).await.err().expect("AWS keys should be rejected").to_string();
             assert_eq!(
                 message,
                 format!("{key} needs AWS, but this build has no AWS support; build with --features aws")

@@ -71,8 +71,9 @@ async fn host_that_reports_before_the_proposal_is_not_marked_silent() {
         raised = raised => raised.unwrap().unwrap().clone(),
         () = &mut planning => panic!("the node lost leadership"),
     };
-    let is_silent =
-        |host| fleet.hosts[host].services.values().all(|service| service.availability == Availability::Unknown);
+    let is_silent = |host| {
+        fleet.hosts[host].services.values().all(|service| service.availability == Availability::Unknown)
+    };
     assert_eq!((is_silent(&gone), is_silent(&back)), (true, false));
     link.node().halt().await;
 }

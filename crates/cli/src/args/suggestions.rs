@@ -75,7 +75,8 @@ mod tests {
                 }
             }
             for verb in *theirs {
-                let error = Arguments::try_parse_from(["deployinator", verb]).expect_err("unknown subcommand");
+                let error =
+                    Arguments::try_parse_from(["deployinator", verb]).expect_err("unknown subcommand");
                 assert_eq!(error.kind(), ErrorKind::InvalidSubcommand, "{verb}");
             }
         }

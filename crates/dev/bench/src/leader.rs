@@ -187,7 +187,9 @@ async fn new_leader(logs: &[impl AsRef<Path>], from: SystemTime) -> Result<Syste
         for log in logs {
             let lines = agentlog::read(log.as_ref())?.into_iter();
             elected.extend(
-                lines.filter(|line| line.fields.message == ELECTED_MESSAGE && line.at >= from).map(|line| line.at),
+                lines
+                    .filter(|line| line.fields.message == ELECTED_MESSAGE && line.at >= from)
+                    .map(|line| line.at),
             );
         }
         if let Some(first) = elected.into_iter().min() {

@@ -102,7 +102,12 @@ impl Fleet {
         Self::with_advertised_port(PROXY_PORT, dir, options, programs)
     }
 
-    fn with_advertised_port(port: u16, dir: &Path, options: &FleetOptions, programs: Programs) -> Result<Self> {
+    fn with_advertised_port(
+        port: u16,
+        dir: &Path,
+        options: &FleetOptions,
+        programs: Programs,
+    ) -> Result<Self> {
         ensure!((1..=200).contains(&options.hosts), "a fleet has 1 to 200 hosts, not {}", options.hosts);
         let (net, _reservation) = reserve_net()?;
         if !options.plaintext {
@@ -168,7 +173,18 @@ impl Fleet {
         let environment = environment.unwrap_or_default();
         let wrapper = Vec::new();
         let program = None;
-        Ok(Agent { host, address, advertised, wrapper, program, environment, config, log, state, child: None })
+        Ok(Agent {
+            host,
+            address,
+            advertised,
+            wrapper,
+            program,
+            environment,
+            config,
+            log,
+            state,
+            child: None,
+        })
     }
 
     /// The name of host `number`, which is an instance id with the fake AWS.

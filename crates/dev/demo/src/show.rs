@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     cloud::{self, Cloud},
-    fleet::{BESIDE_PORT, Fleet, Programs, SERVICE, FleetOptions},
+    fleet::{BESIDE_PORT, Fleet, FleetOptions, Programs, SERVICE},
     load::{Load, LoadOptions, Totals},
     page::Page,
     releases::{self, Bad, Recipe},

@@ -62,7 +62,8 @@ impl FromStr for Mark {
     type Err = io::Error;
 
     fn from_str(line: &str) -> io::Result<Self> {
-        let malformed = || io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"));
+        let malformed =
+            || io::Error::new(io::ErrorKind::InvalidData, format!("invalid timeline event {line:?}"));
         let mut words = line.split(' ');
         let micros = words.next().and_then(|word| word.parse().ok()).ok_or_else(malformed)?;
         let host = words.next().ok_or_else(malformed)?.to_owned();

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    cloud::{Now, hex},
     api_error::ApiError,
+    cloud::{Now, hex},
     wire::{AccessKey, Credentials},
 };
 

@@ -52,6 +52,7 @@
 //! Times: an instance is `pending` for 100 ms and cannot be registered before it is `running`; see [`Settings`].
 
 mod api;
+mod api_error;
 mod cloud;
 mod control;
 mod faults;
@@ -60,7 +61,6 @@ mod metadata;
 mod plane;
 mod query;
 mod rates;
-mod api_error;
 mod server;
 mod shared;
 mod time;

@@ -11,7 +11,7 @@ use localbalancer::proxy::ResponseBody;
 use serde_json::json;
 
 use crate::{
-    api::{Reply, CloseConnection},
+    api::{CloseConnection, Reply},
     cloud::{Instance, Now, hex},
     keys::Owner,
     query::decode,
@@ -62,7 +62,8 @@ pub(crate) async fn answer(
     let named = listener_owner.map(|id| id.to_string()).or(prefix);
     let by_address = || shared.lock().cloud().instance_at(from.ip(), now).map(|known| known.id.clone());
     let Some(id) = named.or_else(by_address) else {
-        return Ok(text(StatusCode::NOT_FOUND, format!("{} is not the address of an instance", from.ip())).into_response());
+        return Ok(text(StatusCode::NOT_FOUND, format!("{} is not the address of an instance", from.ip()))
+            .into_response());
     };
     let rest = match path.split_once('/') {
         Some((version, rest)) if is_version(version) => rest,
@@ -84,7 +85,11 @@ pub(crate) async fn answer(
     }
     let now = shared.now();
     let reply = respond(&mut shared.lock(), &id, rest, &request, now);
-    Ok(if fault == Some(FaultKind::CutAnswer) { reply.into_truncated_response() } else { reply.into_response() })
+    Ok(if fault == Some(FaultKind::CutAnswer) {
+        reply.into_truncated_response()
+    } else {
+        reply.into_response()
+    })
 }
 
 /// Whether a path segment is an API version: a date or `latest`. All versions serve the same data.

@@ -26,7 +26,8 @@ impl Rates {
     /// Whether the call is within all limits. A throttled call consumes no tokens.
     pub(crate) fn admit(&mut self, action: &str, now: Now) -> bool {
         let applies = |rate: &Rate| rate.actions.iter().any(|pattern| matches(pattern, action));
-        let mut buckets: Vec<&mut Bucket> = self.0.iter_mut().filter(|bucket| applies(&bucket.rate)).collect();
+        let mut buckets: Vec<&mut Bucket> =
+            self.0.iter_mut().filter(|bucket| applies(&bucket.rate)).collect();
         buckets.iter_mut().for_each(|bucket| bucket.fill(now));
         let is_within = buckets.iter().all(|bucket| bucket.level >= TOKEN);
         if is_within {

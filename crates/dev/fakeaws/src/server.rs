@@ -6,10 +6,10 @@ use tokio::net::TcpListener;
 
 use crate::{
     api,
+    api_error::ApiError,
     control::{self, client::Control},
     metadata,
-    plane::{nlb, forward},
-    api_error::ApiError,
+    plane::{forward, nlb},
     shared::Shared,
     wire::{BalancerKind, ListenerView, Settings},
 };

@@ -9,13 +9,13 @@ use std::{
 use localbalancer::Tasks;
 
 use crate::{
+    api_error::ApiError,
     cloud::{Cloud, Failure, Member, Now, RegistrationId},
     faults::{Faults, matches},
     keys::Keys,
     metadata::Tokens,
     plane::{Plane, health},
     rates::Rates,
-    api_error::ApiError,
     wire::{Act, CallCount, FaultKind, Settings},
 };
 
@@ -131,7 +131,12 @@ impl Shared {
     }
 
     /// Records a health check. `None` means that the target cannot be checked.
-    pub(crate) fn checked(&self, arn: &str, registration_id: RegistrationId, outcome: Option<Result<(), Failure>>) {
+    pub(crate) fn checked(
+        &self,
+        arn: &str,
+        registration_id: RegistrationId,
+        outcome: Option<Result<(), Failure>>,
+    ) {
         let now = self.now();
         let mut world = self.lock();
         let mut next = (*world.cloud).clone();

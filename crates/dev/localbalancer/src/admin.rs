@@ -119,7 +119,6 @@ fn handle_target_call(
     }
 }
 
-
 fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, (StatusCode, String)> {
     serde_json::from_slice(body).map_err(|error| (StatusCode::BAD_REQUEST, format!("read the body: {error}")))
 }

@@ -133,7 +133,8 @@ impl Fixture {
 
     fn busy(&self, service: &ServiceName) -> Vec<(HostId, Fence)> {
         let busy = self.fleet.declaring(service);
-        busy.filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence))).collect()
+        busy.filter_map(|(host, host_service)| Some((host.clone(), host_service.change.as_ref()?.fence)))
+            .collect()
     }
 
     /// Plans until nothing more is granted, and advances each granted host to its soak. Returns whether there was any.
@@ -220,7 +221,9 @@ fn ms(time: Duration) -> String {
 }
 
 fn main() {
-    println!("| hosts | services | plan, idle | plan, one rollout | plan, all rollouts | one entry | state |");
+    println!(
+        "| hosts | services | plan, idle | plan, one rollout | plan, all rollouts | one entry | state |"
+    );
     println!("|---|---|---|---|---|---|---|");
     for (hosts, services) in [10, 100, 1000].into_iter().flat_map(|hosts| [1, 10, 50].map(|n| (hosts, n))) {
         let mut fixture = Fixture::steady(hosts, services);

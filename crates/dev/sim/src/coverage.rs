@@ -16,7 +16,8 @@ use model::{
 pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
 pub(crate) use self::names::{ALL, ELECTED, Group, effect_label, hold_label, phase_label};
 use self::names::{
-    command_label, halt_label, outcome_label, refusal_label, report_label, request_label, rollout_label, step_label,
+    command_label, halt_label, outcome_label, refusal_label, report_label, request_label, rollout_label,
+    step_label,
 };
 use self::unmet::UNMET;
 

@@ -11,13 +11,13 @@
 //! - `gates` adds gates and alarms to either world.
 //! - `logs` records and replays the logs of released fleet levels.
 
-mod random;
 mod clock;
 mod coverage;
 mod forming;
 mod gates;
 mod invariants;
 mod logs;
+mod random;
 mod scenario;
 mod shrink;
 mod system;
@@ -36,15 +36,15 @@ use std::{
 
 use clap::Parser;
 
-use self::world::{Violation, RunResult};
-pub(crate) use self::{random::Rng, coverage::Coverage, scenario::Scenario};
+use self::world::{RunResult, Violation};
+pub(crate) use self::{coverage::Coverage, random::Rng, scenario::Scenario};
 
 /// True time, in milliseconds since the start. The machines only see their own clocks.
 pub(crate) type SimTime = u64;
 /// An index into the list of all hosts, including departed ones.
-pub(crate) type HostNo = usize;
+pub(crate) type HostIndex = usize;
 /// An index into the list of services.
-pub(crate) type ServiceNo = usize;
+pub(crate) type ServiceIndex = usize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -296,7 +296,11 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, totals: &Mutex<Totals
         totals.played += 1;
         let Some(violation) = result.violation else { continue };
         if arguments.keep_going {
-            println!("seed {seed}: {}: {}", violation.promise, violation.text.lines().next().unwrap_or_default());
+            println!(
+                "seed {seed}: {}: {}",
+                violation.promise,
+                violation.text.lines().next().unwrap_or_default()
+            );
         } else {
             next.store(end, Ordering::Relaxed);
         }
@@ -349,7 +353,12 @@ fn progress(next: &AtomicU64, from: u64, end: u64, began: Instant, totals: &Mute
 }
 
 fn report(seed: u64, violation: &Violation, arguments: &Arguments) {
-    println!("sim: seed {seed} breaks {} after {} s: {}", violation.promise, violation.at / 1000, violation.text);
+    println!(
+        "sim: seed {seed} breaks {} after {} s: {}",
+        violation.promise,
+        violation.at / 1000,
+        violation.text
+    );
     if arguments.brief {
         return;
     }

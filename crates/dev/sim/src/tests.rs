@@ -117,6 +117,10 @@ fn listed_seeds_still_fail() {
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (promise, arguments) = line.split_once(": ").expect("the line should be `PROMISE: ARGUMENTS`");
         let violation = play(arguments).violation.map(|violation| violation.promise);
-        assert_eq!(violation, Some(promise), "`{arguments}` is fixed or renumbered; update failing-seeds.txt");
+        assert_eq!(
+            violation,
+            Some(promise),
+            "`{arguments}` is fixed or renumbered; update failing-seeds.txt"
+        );
     }
 }

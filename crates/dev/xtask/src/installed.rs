@@ -120,7 +120,8 @@ mod tests {
         };
         let tested = lock(&[("serde", "1.0.1"), ("toml", "1.2.1")]);
         assert_eq!(compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.1")])), None);
-        let problem = compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")])).unwrap();
+        let problem =
+            compare_locks(&tested, &lock(&[("deployinator", "0.1.0"), ("serde", "1.0.2")])).unwrap();
         assert!(problem.to_string().contains("serde 1.0.2 not in Cargo.lock"), "{problem}");
     }
 }

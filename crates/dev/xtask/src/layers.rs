@@ -207,7 +207,8 @@ fn violation(package: &Package, dependency: &Dependency, allowed: &[&str]) -> Op
     let table = dependency.table();
     if dependency.path.is_some() {
         return (!allowed.contains(&to.as_str())).then(|| {
-            let allowed = if allowed.is_empty() { "no workspace crate".to_owned() } else { allowed.join(", ") };
+            let allowed =
+                if allowed.is_empty() { "no workspace crate".to_owned() } else { allowed.join(", ") };
             format!(
                 "{from} -> {to} in {table} is not allowed: {from} may use {allowed}. Move the \
                  code to a crate that has this dependency; or, if the architecture has changed, change \

@@ -106,7 +106,8 @@ impl Mutant {
 /// Plants each bug, and prints the table.
 pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let catalogue = read(shell.root())?;
-    let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
+    let is_selected =
+        |name: &str| options.only.is_empty() || options.only.iter().any(|part| name.contains(part));
     let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| is_selected(&mutant.name)).collect();
     ensure!(!wanted.is_empty(), "no bug has {} in its name", options.only.join(" or "));
     let Some(binary) = build_simulator(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };

@@ -40,11 +40,7 @@ pub(crate) fn environment(shell: &Shell, requirements: &str, folder: &Path) -> R
     }
     eprintln!("installing {requirements} in {}; once, for about 20 s", folder.display());
     run(shell, Command::new(&system).args(["-m", "venv"]).arg(folder), "make a virtual environment")?;
-    run(
-        shell,
-        &mut pip(&python, "install", requirements),
-        &format!("install {requirements} with pip"),
-    )?;
+    run(shell, &mut pip(&python, "install", requirements), &format!("install {requirements} with pip"))?;
     fs::write(&installed, wanted_text).with_context(|| format!("write {}", installed.display()))?;
     Ok(python)
 }

@@ -116,7 +116,8 @@ fn create_workspace(root: &Path, source: &Path, release: &str) -> Result<()> {
     let old = source.join(release);
     let released = manifest(old.join("Cargo.toml"))?;
     let current = manifest(root.join("Cargo.toml"))?;
-    let nested = toml::to_string(&nested_manifest(released.clone(), &current, release)?).context("write a Cargo.toml")?;
+    let nested = toml::to_string(&nested_manifest(released.clone(), &current, release)?)
+        .context("write a Cargo.toml")?;
     let features = source.join(FEATURES);
     let patch = patch_path(&current)?;
     for folder in [&source.join(patch), &features.join("src")] {
@@ -253,7 +254,8 @@ mod tests {
             bytes = { version = "1.1", features = [] }
             tokio = { version = "1.5", features = ["fs", "net", "time"] }
         "#;
-        let nested = nested_manifest(toml::from_str(old).unwrap(), &toml::from_str(current).unwrap(), "1a2b").unwrap();
+        let nested =
+            nested_manifest(toml::from_str(old).unwrap(), &toml::from_str(current).unwrap(), "1a2b").unwrap();
         assert_eq!(nested, toml::from_str(wanted).unwrap());
     }
 }

@@ -96,7 +96,8 @@ fn base_commit(shell: &Shell) -> Result<Option<String>> {
         Ok(ran.succeeded.then(|| ran.output.trim().to_owned()))
     };
     let head = query(&["rev-parse", "HEAD"])?;
-    let forked = query(&["merge-base", "HEAD", "origin/main"])?.filter(|forked| Some(forked) != head.as_ref());
+    let forked =
+        query(&["merge-base", "HEAD", "origin/main"])?.filter(|forked| Some(forked) != head.as_ref());
     match forked {
         Some(forked) => Ok(Some(forked)),
         None => query(&["rev-parse", "--verify", "--quiet", "HEAD~1"]),
@@ -129,7 +130,11 @@ impl Run {
         let output = Metadata::of_workspace(shell)?.target_directory.join("survivors");
         fs::create_dir_all(&output).with_context(|| format!("create {}", output.display()))?;
         let built = output.join("tools/bin/cargo-mutants");
-        let program = if has_pinned_version(shell, Path::new("cargo-mutants")) { "cargo-mutants".into() } else { built };
+        let program = if has_pinned_version(shell, Path::new("cargo-mutants")) {
+            "cargo-mutants".into()
+        } else {
+            built
+        };
         if !has_pinned_version(shell, &program) {
             let mut command =
                 shell.cargo(["install", "cargo-mutants", "--locked", "--force", "--version", VERSION]);
@@ -192,9 +197,6 @@ mod tests {
         let parts: Vec<String> =
             ["a", "b", "c"].iter().filter_map(|since| shard_args(5 * SAMPLE_SIZE, since).pop()).collect();
         assert!(parts.iter().all(|part| part.ends_with("/5")), "{parts:?}");
-        assert!(
-            parts.windows(2).any(|pair| pair[0] != pair[1]),
-            "the shard should vary: {parts:?}"
-        );
+        assert!(parts.windows(2).any(|pair| pair[0] != pair[1]), "the shard should vary: {parts:?}");
     }
 }

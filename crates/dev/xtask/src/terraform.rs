@@ -160,7 +160,10 @@ fn check_format(shell: &Shell, work: &Workspace) -> Result<Outcome> {
     let ran = shell.run(command)?;
     Ok(match ran.succeeded {
         true => Outcome::Passed("all files are formatted".into()),
-        false => Outcome::Failed(format!("not formatted: run terraform fmt -recursive terraform\n{}", ran.unprinted_output)),
+        false => Outcome::Failed(format!(
+            "not formatted: run terraform fmt -recursive terraform\n{}",
+            ran.unprinted_output
+        )),
     })
 }
 
@@ -178,7 +181,12 @@ fn check_module(shell: &Shell, work: &Workspace, module: &Path) -> Result<Outcom
         command.args(&step);
         let ran = shell.run(command)?;
         if !ran.succeeded {
-            return Ok(Outcome::Failed(format!("{}: terraform {}\n{}", module.display(), step[0], ran.unprinted_output)));
+            return Ok(Outcome::Failed(format!(
+                "{}: terraform {}\n{}",
+                module.display(),
+                step[0],
+                ran.unprinted_output
+            )));
         }
         last = ran.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
     }

@@ -78,8 +78,7 @@ fn assert_obstacle(release: &Release, expected: &[&str]) {
     let started = release.run();
     assert!(!matches!(started, Ok(true)), "the start should fail: {started:?}");
     let found = release.findings().obstacles;
-    let message =
-        found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
+    let message = found.first().unwrap_or_else(|| panic!("no obstacle found; start result: {started:?}"));
     assert!(expected.iter().all(|part| message.contains(part)), "{message}");
 }
 

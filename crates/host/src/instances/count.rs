@@ -132,11 +132,7 @@ mod tests {
         assert_eq!((second.present(), second.reach()), (2, 3), "removed instances should be remembered");
         assert_eq!(second.left_behind(), 2..3, "the third may still be registered");
         let third = Count::open(dir.path(), 2).unwrap();
-        assert_eq!(
-            (third.reach(), third.left_behind()),
-            (3, 2..3),
-            "the count survives an agent restart"
-        );
+        assert_eq!((third.reach(), third.left_behind()), (3, 2..3), "the count survives an agent restart");
         third.clear_left_behind().unwrap();
         assert!(third.left_behind().is_empty());
         assert_eq!(Count::open(dir.path(), 2).unwrap().reach(), 2);

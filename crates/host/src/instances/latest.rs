@@ -77,8 +77,16 @@ mod tests {
         let first = newest.begin_request();
         let second = newest.begin_request();
         assert_eq!(newest.record_response(0, second, observation(11)).change, 11);
-        assert_eq!(newest.record_response(1, first, observation(3)).change, 3, "keepers should be independent");
-        assert_eq!(newest.record_response(0, first, observation(10)).change, 11, "the newer response overtook it");
+        assert_eq!(
+            newest.record_response(1, first, observation(3)).change,
+            3,
+            "keepers should be independent"
+        );
+        assert_eq!(
+            newest.record_response(0, first, observation(10)).change,
+            11,
+            "the newer response overtook it"
+        );
     }
 
     #[test]

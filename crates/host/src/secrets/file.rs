@@ -132,8 +132,9 @@ mod tests {
     use super::*;
 
     fn cache(dir: &Path, wanted: &[(&str, &str)]) -> SecretsFile {
-        let secret =
-            |(name, address): &(&str, &str)| ((*name).to_owned(), address.parse().expect("the address should be valid"));
+        let secret = |(name, address): &(&str, &str)| {
+            ((*name).to_owned(), address.parse().expect("the address should be valid"))
+        };
         let root = dir.join("a");
         SecretsFile { wanted: wanted.iter().map(secret).collect(), file: root.join("b/web.env"), root }
     }

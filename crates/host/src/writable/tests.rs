@@ -70,8 +70,13 @@ fn writable_folders_reset_and_persistent_ones_survive() {
         );
     }
     remove_mirrors(fixture.dir.path(), &"web".parse().unwrap(), &[two.id.clone()].into()).unwrap();
-    assert!(!first.exists() && fixture.mirror("web", &two).unwrap().join("storage/app/public/photo").exists());
-    assert!(!fixture.root("one").join("tmp").exists() && fixture.root("one").join("storage/logs/old.log").exists());
+    assert!(
+        !first.exists() && fixture.mirror("web", &two).unwrap().join("storage/app/public/photo").exists()
+    );
+    assert!(
+        !fixture.root("one").join("tmp").exists()
+            && fixture.root("one").join("storage/logs/old.log").exists()
+    );
 }
 
 #[test]
@@ -81,7 +86,10 @@ fn mirror_picks_up_repaired_file() {
     fixture.mirror("web", &release).unwrap();
     fs::remove_file(fixture.root("one").join("app.rb")).unwrap();
     fs::write(fixture.root("one").join("app.rb"), "repaired").unwrap();
-    assert_eq!(fs::read_to_string(fixture.mirror("web", &release).unwrap().join("app.rb")).unwrap(), "repaired");
+    assert_eq!(
+        fs::read_to_string(fixture.mirror("web", &release).unwrap().join("app.rb")).unwrap(),
+        "repaired"
+    );
 }
 
 #[test]
@@ -131,7 +139,8 @@ fn a_folder_that_became_writable_outlives_its_release() {
     let web = "web".parse().unwrap();
     let first = fixture.mirror("web", &fixture.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
     fs::write(first.join("storage/app/old"), "").unwrap();
-    let second = fixture.mirror("web", &fixture.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
+    let second =
+        fixture.mirror("web", &fixture.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
     let files = ["storage/new", "tmp/cache"].map(|file| {
         fs::write(second.join(file), "").unwrap();
         second.join(file).canonicalize().unwrap()

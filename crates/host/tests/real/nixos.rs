@@ -17,8 +17,8 @@ use ports::{
 };
 
 use crate::{
-    test_nix::{TestNix, Recipe},
     site::{Site, assert_fails, signature_rule},
+    test_nix::{Recipe, TestNix},
 };
 
 const WEB: &str = "system.kind = 'nixos'\nsystem.name = 'web'";
@@ -30,8 +30,8 @@ fn system() -> Recipe {
 
 /// Each member is a name, a path, and the path whose digest is recorded for it.
 async fn index(nix: &TestNix, members: &[(&str, &str, &str)]) -> String {
-    let store = Store::open(Options { store_dir: nix.store_dir(), ..Options::of(&nix.path("client")) })
-        .unwrap();
+    let store =
+        Store::open(Options { store_dir: nix.store_dir(), ..Options::of(&nix.path("client")) }).unwrap();
     let mut index = Index::default();
     for &(name, path, hashed) in members {
         let hashes = store.hashes(&system_release(hashed).unwrap().id).await.unwrap();

@@ -18,8 +18,8 @@ use ports::{
 };
 
 use crate::{
-    test_nix::{TestNix, text},
     site::{Site, assert_fails, signature_rule},
+    test_nix::{TestNix, text},
 };
 
 const SCRIPT: &str = "system.kind = 'script'";

@@ -83,10 +83,7 @@ impl Site {
         let content = self.stores.content_to_sign(&release.id).await.unwrap();
         fs::write(&file, format!("cluster prod\nservice {service}\nrelease {id}\ncontent {content}\n"))
             .unwrap();
-        nix.run(
-            "ssh-keygen",
-            &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nix.path("ann")), text(&file)],
-        );
+        nix.run("ssh-keygen", &["-Y", "sign", "-n", NAMESPACE, "-f", text(&nix.path("ann")), text(&file)]);
         let signature =
             Signature { content, armored: fs::read_to_string(file.with_extension("sig")).unwrap().into() };
         let assigned = serde_json::json!({

@@ -259,7 +259,10 @@ mod tests {
         let store = FakeStore::new(2);
         let old = release(1, false);
         store.offer(&Release { source: old.source.clone(), ..release(2, false) });
-        assert_eq!(poll_once(store.stage(&old, &Progress::ignored())).unwrap_err().kind, FaultKind::Permanent);
+        assert_eq!(
+            poll_once(store.stage(&old, &Progress::ignored())).unwrap_err().kind,
+            FaultKind::Permanent
+        );
         assert_eq!(poll_once(store.staged()).unwrap(), BTreeSet::new());
     }
 }

@@ -9,7 +9,7 @@ use openraft::{EntryPayload, Membership};
 
 use crate::{
     NodeId,
-    testing::{TallyCommand, Tally},
+    testing::{Tally, TallyCommand},
     types::{Entry, LogId, NodeInfo, Proposal, SnapshotMeta, StoredMembership, Vote},
 };
 

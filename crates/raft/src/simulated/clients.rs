@@ -13,7 +13,8 @@ use crate::ProposeError;
 pub(super) async fn client(world: World, until: Instant) {
     while Instant::now() < until {
         sleep(world.rng.millis(5..=150)).await;
-        let Some(running) = (if world.rng.percent(80) { world.pick_leader() } else { random_node(&world) }) else {
+        let Some(running) = (if world.rng.percent(80) { world.pick_leader() } else { random_node(&world) })
+        else {
             continue;
         };
         if world.rng.percent(60) {

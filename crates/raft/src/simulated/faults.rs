@@ -160,7 +160,8 @@ fn transfer_leadership(world: &World) {
     let world = world.clone();
     drop(Runtime::spawn(async move {
         world.log(format!("{} transfers leadership", leader.name));
-        let transferred = leader.unless_crashed(leader.node.transfer_leadership(Duration::from_secs(2))).await;
+        let transferred =
+            leader.unless_crashed(leader.node.transfer_leadership(Duration::from_secs(2))).await;
         if transferred.is_some_and(|transferred| transferred.is_ok()) {
             world.count_event("handed over");
         }

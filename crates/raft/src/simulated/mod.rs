@@ -114,8 +114,10 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
             ));
         }
         sleep(Duration::from_millis(50)).await;
-        let leaders: Vec<RunningNode> = world.running_nodes().into_iter().filter(RunningNode::is_leader).collect();
-        let Some(leader) = leaders.into_iter().max_by_key(|running| running.node.status().borrow().term) else {
+        let leaders: Vec<RunningNode> =
+            world.running_nodes().into_iter().filter(RunningNode::is_leader).collect();
+        let Some(leader) = leaders.into_iter().max_by_key(|running| running.node.status().borrow().term)
+        else {
             continue;
         };
         // Complete a voter change that a leader failure interrupted.
@@ -132,14 +134,19 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
 }
 
 /// Waits until all voters have caught up with the leader's state.
-async fn wait_for_convergence(world: &World, leader: &RunningNode, deadline: Instant) -> Result<Vec<u64>, String> {
+async fn wait_for_convergence(
+    world: &World,
+    leader: &RunningNode,
+    deadline: Instant,
+) -> Result<Vec<u64>, String> {
     let state = leader.node.state().borrow().clone();
     let voters = leader.node.status().borrow().voters.clone();
     world.running_nodes().iter().for_each(|running| world.check_running(running));
     for voter in world.running_nodes().into_iter().filter(|running| voters.contains_key(&running.name)) {
         let mut voter_state = voter.node.state();
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let reached = timeout(remaining, voter_state.wait_for(|voter_state| voter_state.newest >= state.newest)).await;
+        let reached =
+            timeout(remaining, voter_state.wait_for(|voter_state| voter_state.newest >= state.newest)).await;
         let Ok(Ok(voter_state)) = reached else {
             return Err(format!(
                 "{} has not caught up with {}: {}",
@@ -174,7 +181,9 @@ fn describe_nodes(world: &World) -> String {
 }
 
 fn env_number(name: &str) -> Option<u64> {
-    env::var(name).ok().map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value}")))
+    env::var(name)
+        .ok()
+        .map(|value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number: {value}")))
 }
 
 /// `DEPLOYINATOR_SEED` runs a single seed, and `DEPLOYINATOR_SEEDS` sets the number of seeds.

@@ -169,7 +169,8 @@ impl World {
     /// A random node that claims to be the leader, or any running node if there is none.
     pub(super) fn pick_leader(&self) -> Option<RunningNode> {
         let running = self.running_nodes();
-        let leaders: Vec<RunningNode> = running.iter().filter(|running| running.is_leader()).cloned().collect();
+        let leaders: Vec<RunningNode> =
+            running.iter().filter(|running| running.is_leader()).cloned().collect();
         let of = if leaders.is_empty() { running } else { leaders };
         (!of.is_empty()).then(|| self.rng.pick(&of))
     }

@@ -22,7 +22,7 @@ use crate::{
         Stored,
         golden::{self, Golden},
     },
-    testing::{TallyCommand, Tally},
+    testing::{Tally, TallyCommand},
     types::{Entry, LogId, Proposal, SnapshotMeta, Types, Vote},
 };
 

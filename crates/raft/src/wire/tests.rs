@@ -10,7 +10,7 @@ use openraft::raft::{
 use super::*;
 use crate::{
     format::golden::{Golden, candidate_vote, entries, leader_vote, log_id, node, snapshot_meta},
-    testing::{TallyCommand, Tally},
+    testing::{Tally, TallyCommand},
     types::Types,
 };
 
@@ -49,7 +49,10 @@ fn messages_match_the_golden_file() {
 
 #[test]
 fn message_kind_names_are_stable() {
-    assert_eq!([Append::<TallyCommand>::KIND, RequestVote::KIND, PreVote::KIND], ["append", "vote", "pre_vote"]);
+    assert_eq!(
+        [Append::<TallyCommand>::KIND, RequestVote::KIND, PreVote::KIND],
+        ["append", "vote", "pre_vote"]
+    );
     assert_eq!(
         [TransferLeader::KIND, InstallSnapshot::KIND, SnapshotPart::KIND],
         ["transfer_leader", "snapshot", "snapshot_part"]
@@ -85,7 +88,10 @@ fn votes(golden: &mut Golden) {
     let transfer = VoteRequest { leadership_transfer: true, ..ordinary.clone() };
     assert_converts::<RequestVote, _>(golden.take("vote"), ordinary);
     assert_converts::<RequestVote, _>(golden.take("vote.transfer"), transfer);
-    assert_serializes(golden.take("pre_vote"), &PreVote(VoteRequest::<Raft>::new(candidate_vote(), None).into()));
+    assert_serializes(
+        golden.take("pre_vote"),
+        &PreVote(VoteRequest::<Raft>::new(candidate_vote(), None).into()),
+    );
     let granted = VoteResponse::<Raft>::new(candidate_vote(), Some(log_id(8)), true);
     assert_converts::<VoteAnswer, _>(golden.take("vote.granted"), granted);
     let refused = VoteResponse::<Raft>::new(leader_vote(), None, false);
@@ -120,7 +126,10 @@ fn snapshots(golden: &mut Golden) {
     assert_serializes(golden.take("snapshot.answer"), &SnapshotAnswer { vote: leader_vote().into() });
     let vote = leader_vote().into();
     let upto = Some(log_id(12).into());
-    assert_serializes(golden.take("snapshot_part"), &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 });
+    assert_serializes(
+        golden.take("snapshot_part"),
+        &SnapshotPart { vote, upto, offset_bytes: 2, state_bytes: 6 },
+    );
     assert_serializes(golden.take("snapshot_part.taken"), &PartTaken { held_bytes: 4, deposed_by: None });
     let deposed = PartTaken { held_bytes: 0, deposed_by: Some(candidate_vote().into()) };
     assert_serializes(golden.take("snapshot_part.deposed"), &deposed);

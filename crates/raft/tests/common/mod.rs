@@ -62,7 +62,11 @@ pub fn ids<const N: usize>(names: [&str; N]) -> BTreeSet<NodeId> {
 }
 
 /// Waits until the watched value satisfies `wanted`.
-pub async fn wait_for<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted: impl Fn(&T) -> bool) -> T {
+pub async fn wait_for<T: Clone>(
+    mut watched: watch::Receiver<T>,
+    what: &str,
+    wanted: impl Fn(&T) -> bool,
+) -> T {
     match tokio::time::timeout(WAIT_TIMEOUT, watched.wait_for(wanted)).await {
         Ok(Ok(value)) => value.clone(),
         Ok(Err(_)) => panic!("the node ended before {what}"),

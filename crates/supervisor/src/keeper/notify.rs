@@ -276,7 +276,11 @@ mod tests {
         fs::create_dir_all(&namesake).unwrap();
         mode(&root.path().join("services"), 0o711);
         mode(&namesake, 0o700);
-        assert_eq!(path(&dir, Some(&other), "drawn"), Some(expected.clone()), "a service folder of the same name is ignored");
+        assert_eq!(
+            path(&dir, Some(&other), "drawn"),
+            Some(expected.clone()),
+            "a service folder of the same name is ignored"
+        );
         fs::remove_dir(&namesake).unwrap();
         mode(root.path(), 0o700);
         assert_eq!(path(&dir, Some(&other), "drawn"), None);

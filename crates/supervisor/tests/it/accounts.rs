@@ -50,7 +50,8 @@ async fn other_user_has_one_group_and_can_reopen_stderr() {
     let mut launch = world.launch(5, "a", &serve);
     launch.manner.account = Some(other_account());
     world.client.start(&launch).await.unwrap();
-    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited =
+        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
     assert_eq!(message, format!("{OTHER_UID}\n{0}\n{0}\nagain\n", OTHER_UID + 1));
@@ -134,7 +135,9 @@ async fn environment_files_are_validated_at_each_start() {
     world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     fs::write(world.root().join("two.env"), "ONE=2\nTWO=2\n").unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
-    world.wait_for_process("a restart", |process| matches!(process, Process::Exited { restarts: 1.., .. })).await;
+    world
+        .wait_for_process("a restart", |process| matches!(process, Process::Exited { restarts: 1.., .. }))
+        .await;
     world.client.stop(fence(5), GRACE).await.unwrap();
     let message = world.client.tail(fence(5), false, 1000).await.unwrap();
     assert!(message.starts_with("1  by a file\n2 2 by a file\n"), "{message}");

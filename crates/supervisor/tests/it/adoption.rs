@@ -68,7 +68,8 @@ async fn next_keeper_adopts_service_after_sigkill() {
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     // The exit of an adopted process is detected, but its status is unknown.
     kill(pid(&first), Signal::KILL);
-    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited =
+        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Unknown, .. }), "{exited:?}");
 }
 
@@ -83,8 +84,9 @@ async fn exit_without_keeper_is_unknown_and_restartable() {
         kill(pid(&first), Signal::KILL);
         wait_until_gone(pid(&first)).await;
         if keep {
-            let next =
-                world.wait_for_process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. })).await;
+            let next = world
+                .wait_for_process("the restart", |p| matches!(p, Process::Running { restarts: 1, .. }))
+                .await;
             assert_ne!(pid(&next), pid(&first));
         } else {
             let now = world.client.observe().await.unwrap();

@@ -152,7 +152,10 @@ async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
     let supervisor = fixture.supervisor();
     supervisor.start(&fixture.launch(5, "a", fixture.sleeping_program())).await.unwrap();
     for (revision, release) in [(6, "a"), (6, "b"), (5, "b")] {
-        let refused = supervisor.start(&fixture.launch(revision, release, fixture.sleeping_program())).await.unwrap_err();
+        let refused = supervisor
+            .start(&fixture.launch(revision, release, fixture.sleeping_program()))
+            .await
+            .unwrap_err();
         let SupervisorError::Occupied { release, fence: held } = refused else { panic!("{refused:?}") };
         assert_eq!((release.as_str(), held), ("a", fence(5)));
     }
@@ -194,7 +197,10 @@ async fn keep_running_restarts_after_crash<B: Fixture>(fixture: &B) {
     supervisor.keep_running(fence(5), false).await.unwrap();
     fixture.crash(&next);
     let exited = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
-    assert!(matches!(exited.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }), "{exited:?}");
+    assert!(
+        matches!(exited.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }),
+        "{exited:?}"
+    );
 }
 
 async fn stop_is_idempotent_and_not_an_exit<B: Fixture>(fixture: &B) {

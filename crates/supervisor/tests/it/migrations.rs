@@ -52,13 +52,15 @@ async fn unobserved_migration_is_unknown_and_not_rerun() {
 #[tokio::test]
 async fn adopted_migration_has_unknown_exit() {
     let world = World::new();
-    let launch = world.launch(5, "a", &counting_script(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
+    let launch =
+        world.launch(5, "a", &counting_script(&world, "while [ ! -e go ]; do sleep 0.01; done\nexit 0"));
     let pid = running(&world.client.migrate(&launch).await.unwrap());
     world.kill_keeper(Signal::KILL).await;
     let adopted = world.client.migrate(&launch).await.unwrap();
     assert_eq!(running(&adopted), pid);
     fs::write(world.root().join("go"), "").unwrap();
-    let now = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+    let now =
+        world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
     assert_eq!(migration_exit(&now), Some(&Exit::Unknown));
     assert!(!is_alive(pid));
     assert_eq!(starts(&world), 1);
@@ -69,7 +71,8 @@ async fn migration_result_survives_keeper_restart() {
     let world = World::new();
     let launch = world.launch(5, "a", &counting_script(&world, "echo done\nexit 3"));
     world.client.migrate(&launch).await.unwrap();
-    let first = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+    let first =
+        world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
     assert_eq!(migration_exit(&first), Some(&Exit::Code(3)));
     world.kill_keeper(Signal::KILL).await;
     let again = world.client.migrate(&launch).await.unwrap();
@@ -110,7 +113,8 @@ async fn keeper_crash_never_causes_a_second_start() {
         migrated.unwrap();
         started.unwrap();
         wait_until_gone(keeper).await;
-        let now = world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
+        let now =
+            world.wait_for_observation("the end of the migration", |now| migration_exit(now).is_some()).await;
         assert!(matches!(migration_exit(&now), Some(Exit::Code(0) | Exit::Unknown)), "{now:?}");
         let text = fs::read_to_string(world.root().join("starts")).unwrap_or_default();
         let starts = text.lines().filter(|line| **line == round.to_string()).count();

@@ -14,7 +14,8 @@ use crate::{
 
 /// Waits for the service to exit, and returns its exit status and note.
 async fn wait_for_exit(world: &World) -> (Exit, Option<String>) {
-    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited =
+        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     let Process::Exited { exit, note, .. } = exited.process else { unreachable!("the process has exited") };
     (exit, note)
 }

@@ -168,7 +168,8 @@ async fn damaged_record_error_names_the_file() {
 async fn only_one_keeper_runs_per_directory() {
     let world = World::new();
     let clients = (0..4).map(|_| world::client(world.root()));
-    let requests: Vec<_> = clients.map(|client| tokio::spawn(async move { client.observe().await })).collect();
+    let requests: Vec<_> =
+        clients.map(|client| tokio::spawn(async move { client.observe().await })).collect();
     for observed in requests {
         observed.await.unwrap().unwrap();
     }

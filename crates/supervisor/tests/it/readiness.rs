@@ -121,7 +121,8 @@ async fn path_socket_is_used_when_folder_exists() {
     send_notification(&world, 0, "STATUS=warm");
     wait_for_notify_state(&world, (false, Some("warm"))).await;
     // The next keeper binds the same path, whether or not the previous one removed the file.
-    for (n, signal, message, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
+    for (n, signal, message, ready) in
+        [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
     {
         world.kill_keeper(signal).await;
         world.client.observe().await.unwrap();
@@ -186,8 +187,9 @@ async fn restart_resets_readiness() {
     wait_for_notify_state(&world, (true, None)).await;
     fs::remove_file(world.root().join("say-0")).unwrap();
     kill(pid(&first), Signal::KILL);
-    let again =
-        world.wait_for_process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. })).await;
+    let again = world
+        .wait_for_process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. }))
+        .await;
     assert_eq!(notify_state(&again), (false, None));
     send_notification(&world, 0, "READY=1");
     wait_for_notify_state(&world, (true, None)).await;
@@ -221,8 +223,7 @@ async fn possibly_missed_notification_is_flagged() {
     world.kill_keeper(Signal::KILL).await;
     // An unrelated process binds the free name, and receives the keeper's messages. Retry the bind, because sockets
     // close slightly after their process exits.
-    let squatter =
-        world::until("the name to be free", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
+    let squatter = world::until("the name to be free", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
     assert!(unheard(&world.client.observe().await.unwrap()));
     send_notification(&world, 0, "READY=1");
     let mut bytes = [0; 64];

@@ -20,7 +20,14 @@ async fn target_passes_only_while_it_is_admitted_and_healthy() {
     let client = fixture.client();
     let [one, two] = fixture.targets();
     client.join(&one).await.unwrap();
-    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await, fixture.check_once(None).await], [OK, UNAVAILABLE, OK]);
+    assert_eq!(
+        [
+            fixture.check_once(Some(&one)).await,
+            fixture.check_once(Some(&two)).await,
+            fixture.check_once(None).await
+        ],
+        [OK, UNAVAILABLE, OK]
+    );
     client.join(&two).await.unwrap();
     fixture.set_healthy(&two, false);
     eventually("the host as a whole fails", async || fixture.check_once(None).await == UNAVAILABLE).await;
@@ -45,8 +52,10 @@ async fn responder_restart_keeps_admissions_and_drains() {
         }
         let killed = fixture.pid().await;
         rustix::process::kill_process(killed, rustix::process::Signal::KILL).unwrap();
-        eventually("the responder restarts", async || fixture.check_once(Some(&one)).await == OK && fixture.pid().await != killed)
-            .await;
+        eventually("the responder restarts", async || {
+            fixture.check_once(Some(&one)).await == OK && fixture.pid().await != killed
+        })
+        .await;
         assert_eq!(fixture.check_once(Some(&two)).await, UNAVAILABLE);
     };
     tokio::select! { () = client.keep_running() => (), () = async { test(false).await; test(true).await } => () }
@@ -58,12 +67,19 @@ async fn upgrade_keeps_serving_checks_and_preserves_state() {
     let [one, _] = fixture.targets();
     let _checker = fixture.checker([127, 0, 0, 1], true);
     fixture.client().join(&one).await.unwrap();
-    eventually("in service", async || fixture.client().health(&one).await.unwrap() == TargetHealth::InService)
-        .await;
+    eventually("in service", async || {
+        fixture.client().health(&one).await.unwrap() == TargetHealth::InService
+    })
+    .await;
     let newer = fixture.options.dir.with_file_name("newer");
     // Copy the executable in a child process, because it cannot be run while this process has it open for writing.
     assert!(
-        std::process::Command::new("cp").arg(&fixture.options.program).arg(&newer).status().unwrap().success()
+        std::process::Command::new("cp")
+            .arg(&fixture.options.program)
+            .arg(&newer)
+            .status()
+            .unwrap()
+            .success()
     );
     fixture.options.program = newer.clone();
     let client = fixture.client();
@@ -141,7 +157,11 @@ async fn missing_or_unlisted_checks_block_rollout_and_drain() {
     wait_for_refusal(&fixture, &client, "no balancer checks").await;
     let _unlisted = fixture.checker([127, 0, 0, 3], true);
     wait_for_refusal(&fixture, &client, "only 127.0.0.3 checks").await;
-    assert_eq!(fixture.check_once(Some(&one)).await, OK, "a balancer that is missing from the list keeps its targets");
+    assert_eq!(
+        fixture.check_once(Some(&one)).await,
+        OK,
+        "a balancer that is missing from the list keeps its targets"
+    );
     client.leave(&one).await.unwrap();
     let before = fixture.checks();
     eventually("many refusals", async || fixture.checks() > before + 20).await;
@@ -208,11 +228,16 @@ async fn new_probe_applies_only_to_targets_that_join_with_it() {
     let mut fixture = Fixture::new().await;
     let [one, two] = fixture.targets();
     fixture.client().join(&one).await.unwrap();
-    let Some(ports::ProbeSpec::Http { status, .. }) = &mut fixture.options.settings.probe else { unreachable!() };
+    let Some(ports::ProbeSpec::Http { status, .. }) = &mut fixture.options.settings.probe else {
+        unreachable!()
+    };
     *status = 204;
     fixture.client().join(&two).await.unwrap();
     fixture.client().probed(one.address.port(), Some("the probe fails".into())).await;
-    assert_eq!([fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await], [OK, UNAVAILABLE]);
+    assert_eq!(
+        [fixture.check_once(Some(&one)).await, fixture.check_once(Some(&two)).await],
+        [OK, UNAVAILABLE]
+    );
 }
 
 #[tokio::test]
@@ -226,7 +251,10 @@ async fn former_port_is_drained_before_stop() {
     let client = fixture.client();
     assert_ne!(client.health(&new).await.unwrap(), TargetHealth::Absent);
     client.leave(&new).await.unwrap();
-    eventually("the target is draining", async || client.health(&new).await.unwrap() == TargetHealth::Draining).await;
+    eventually("the target is draining", async || {
+        client.health(&new).await.unwrap() == TargetHealth::Draining
+    })
+    .await;
     drop(request);
     eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent).await;
 }

@@ -17,7 +17,8 @@ async fn exit_is_reported_promptly_with_code_and_output() {
     let serve = world.script("serve", "echo out\necho err >&2\nexit 7");
     let before = Instant::now();
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited =
+        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(7), .. }), "{exited:?}");
     assert!(before.elapsed() < GRACE / 2, "it took {:?}", before.elapsed());
     assert_eq!(world.client.tail(fence(5), false, 100).await.unwrap(), "out\nerr\n");
@@ -97,10 +98,15 @@ async fn crash_loop_backs_off_and_can_be_stopped() {
     let serve = world.script("serve", "date +%s%N >> starts\nexit 1");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
-    world.wait_for_process("three restarts", |process| matches!(process, Process::Exited { restarts: 3.., .. })).await;
+    world
+        .wait_for_process("three restarts", |process| {
+            matches!(process, Process::Exited { restarts: 3.., .. })
+        })
+        .await;
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
-    let starts: Vec<u64> = world.wait_for_file("starts").await.lines().map(|line| line.parse().unwrap()).collect();
+    let starts: Vec<u64> =
+        world.wait_for_file("starts").await.lines().map(|line| line.parse().unwrap()).collect();
     let pauses: Vec<u64> = starts.windows(2).map(|pair| (pair[1] - pair[0]) / 1_000_000).collect();
     for (pause, least) in pauses.iter().zip([100, 200, 400]) {
         assert!(*pause >= least, "{pauses:?}");

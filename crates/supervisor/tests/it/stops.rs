@@ -71,7 +71,8 @@ async fn leftovers_are_killed_before_exit_is_reported() {
     let world = World::new();
     let serve = world.script("serve", "setsid sleep 1000 &\nsleep 1001 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let exited = world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
+    let exited =
+        world.wait_for_process("the exit", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(exited.process, Process::Exited { exit: Exit::Code(3), .. }), "{exited:?}");
     assert_eq!(world.programs(), [] as [u32; 0]);
 }
@@ -176,7 +177,8 @@ async fn process_with_exited_main_thread_is_stopped() {
     std::fs::write(&source, text).unwrap();
     let serve = world.root().join("serve");
     // `cc` is available wherever Rust is built.
-    let compiled = std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
+    let compiled =
+        std::process::Command::new("cc").arg("-pthread").arg("-o").arg(&serve).arg(&source).status();
     assert!(compiled.unwrap().success());
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let stat = format!("/proc/{}/stat", pid(&first));

@@ -71,12 +71,20 @@ impl World {
     }
 
     /// Waits until the service's state satisfies `wanted`.
-    pub(crate) async fn wait_for_process(&self, what: &str, wanted: impl Fn(&Process) -> bool) -> Observation {
+    pub(crate) async fn wait_for_process(
+        &self,
+        what: &str,
+        wanted: impl Fn(&Process) -> bool,
+    ) -> Observation {
         self.wait_for_observation(what, |now| wanted(&now.process)).await
     }
 
     /// Waits until the observation satisfies `wanted`.
-    pub(crate) async fn wait_for_observation(&self, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
+    pub(crate) async fn wait_for_observation(
+        &self,
+        what: &str,
+        wanted: impl Fn(&Observation) -> bool,
+    ) -> Observation {
         let mut now = self.client.observe().await.unwrap();
         let wait = async {
             while !wanted(&now) {

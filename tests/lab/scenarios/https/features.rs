@@ -98,10 +98,16 @@ async fn check_features(user: &Workstation) -> Result<()> {
     fs::write(user.home.join("one/bin/serve"), SERVE)?;
     user.cli("push ./one --wait", 0).await?;
 
-    assert_contains(&curl(user, &format!("https://www.{DOMAIN}/a?b"))?, &[" 308", &format!("location: {SITE}a?b")])?;
+    assert_contains(
+        &curl(user, &format!("https://www.{DOMAIN}/a?b"))?,
+        &[" 308", &format!("location: {SITE}a?b")],
+    )?;
     assert_contains(&curl(user, &format!("{SITE}private"))?, &[" 403"])?;
     let forged = || curl(user, &format!("{FORGED} {SITE}"));
-    assert_contains(&forged()?, &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"])?;
+    assert_contains(
+        &forged()?,
+        &[&format!("<{} None>", net::LAB_ADDRESS), "content-encoding", "x-own: kept"],
+    )?;
     for kind in ["event-stream", "html"] {
         let first_line =
             async || curl(user, &format!("-m 2 {SITE}text/{kind}")).ok().filter(|it| it.contains("None>"));

@@ -64,7 +64,10 @@ async fn second_application_is_added_and_removed_under_load() -> Result<()> {
             1,
             &format!("mkdir -p {mounted} /srv/shared/uploads; mount --bind /srv/shared {mounted}"),
         )?;
-        assert_contains(&remove("Delete its data").await?, &[&format!("h2 keeps {mounted} (linked or mounted)")])?;
+        assert_contains(
+            &remove("Delete its data").await?,
+            &[&format!("h2 keeps {mounted} (linked or mounted)")],
+        )?;
         user.shell(1, &format!("test -d /srv/shared/uploads && umount {mounted}"))?;
         remove("Delete its data").await?;
         ensure!(files_with(user, 0, "cached-marker")?.is_empty(), "the data is left");

@@ -26,7 +26,10 @@ async fn unsuitable_boot_loader_is_refused_before_any_drain() -> Result<()> {
         for (system, option) in [
             (grub("default='\"${saved_entry}\"'"), "boot.loader.grub.default"),
             (grub("superusers=root"), "boot.loader.grub.users"),
-            (fleet.system().manifest_field("trial_boot_obstacles", ["remove mirroredBoots"]), "mirroredBoots"),
+            (
+                fleet.system().manifest_field("trial_boot_obstacles", ["remove mirroredBoots"]),
+                "mirroredBoots",
+            ),
             (no_generations(), "configurationLimit"),
         ] {
             fleet.push(&fleet.user.publish("options", &system)?, 0).await?;
@@ -74,7 +77,10 @@ async fn trial_boot_runs_pre_switch_and_unit_checks() -> Result<()> {
 
         // The hosts have kept the new system, and the image's checks still refuse every switch and boot.
         fleet.user.publish_path(&image)?;
-        ensure!(!fleet.push(&image, 0).await?.contains("is ignored"), "the manifest should not cause a warning");
+        ensure!(
+            !fleet.push(&image, 0).await?.contains("is ignored"),
+            "the manifest should not cause a warning"
+        );
         fleet.assert_running(&image).await
     })
     .await

@@ -85,13 +85,18 @@ async fn droplets_follow_channel_and_refuse_default_config() -> Result<()> {
         let release = async |label, system: Definition, code| {
             let path = publish_from_ci(fleet, label, &system).await?;
             // `watch` shows the previous rollout until this one has replaced it.
-            fleet.wait_for_output("system watch | head -n 1", &format!("nixos-system-{label}, by channel")).await?;
+            fleet
+                .wait_for_output("system watch | head -n 1", &format!("nixos-system-{label}, by channel"))
+                .await?;
             anyhow::Ok((path, fleet.user.shell(code_block(CHANNEL, "See the result")?, code).await?))
         };
 
         let current = follow_both_schedules(fleet).await?;
         let pids = fleet.service_pids()?;
-        assert_contains(&release("default", default_configuration(fleet), 3).await?.1, &["deployinator.json"])?;
+        assert_contains(
+            &release("default", default_configuration(fleet), 3).await?.1,
+            &["deployinator.json"],
+        )?;
         publish_from_ci(fleet, "other", &fleet.system().named("stable")).await?;
         fleet.wait_for_output("system status", "it is the system stable").await?;
         fleet.assert_running(&current).await?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::system::{Fleet, change_overhead, assert_contains, run_scenario};
+use crate::system::{Fleet, assert_contains, change_overhead, run_scenario};
 
 async fn print_overhead(fleet: &Fleet, what: &str, service: f64) -> Result<()> {
     let system = change_overhead(fleet, "@system").await?;

@@ -180,7 +180,8 @@ async fn passphrase_prompt_uses_terminal_despite_display() -> Result<()> {
     script.env("PROGRAM", cli.get_program()).env("DISPLAY", ":0");
     script.env("SSH_ASKPASS", fixture.dir().join("not-installed"));
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let (mut keys, mut output) = child.stdin.take().zip(child.stdout.take()).context("missing stdin and stdout")?;
+    let (mut keys, mut output) =
+        child.stdin.take().zip(child.stdout.take()).context("missing stdin and stdout")?;
     let mut screen = Vec::new();
     for (prompt, reply) in [("type yes", "yes\n"), ("Enter passphrase", "open sesame\n")] {
         while !String::from_utf8_lossy(&screen).contains(prompt) {

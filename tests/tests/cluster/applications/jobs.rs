@@ -10,7 +10,9 @@ use anyhow::{Context, Result};
 use demo::releases::Recipe;
 use rustix::process::{Pid, Signal};
 use serde_json::Value;
-use tests::{AgentCommand, TestFleet, run_ok, expect_exit, wait_for_new_cluster, wait_for_output, signal, poll_until};
+use tests::{
+    AgentCommand, TestFleet, expect_exit, poll_until, run_ok, signal, wait_for_new_cluster, wait_for_output,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::observability::notifications::receiver::Receiver;
@@ -176,7 +178,8 @@ async fn timeout_holds_without_agent_or_keeper() -> Result<()> {
     let shell = poll_until("the command is recorded", async || pid_of("process")).await?;
     let children = format!("/proc/{0}/task/{0}/children", shell.as_raw_nonzero());
     let child =
-        poll_until("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty())).await?;
+        poll_until("sleep runs", async || fs::read_to_string(&children).ok().filter(|it| !it.is_empty()))
+            .await?;
     signal(pid_of("keeper").context("a keeper")?, Signal::KILL)?;
     signal(shell, Signal::KILL)?;
     expect_result(&fixture, &run, "timed out").await?;
@@ -193,11 +196,11 @@ async fn repeated_failure_notifies_once() -> Result<()> {
     for _ in 0..3 {
         let run = detach(&fixture, "h1").await?;
         expect_result(&fixture, &run, "exit code 7").await?;
-        receiver.gets("needs_person").await?;
+        receiver.wait_for_message("needs_person").await?;
     }
     // Messages arrive in order, so this one follows any about the job.
     let pushed = fixture.serve(&Recipe::good("two")).await?;
-    receiver.gets(&pushed.release.context("a release")?.id).await?;
+    receiver.wait_for_message(&pushed.release.context("a release")?.id).await?;
     let messages = receiver.distinct();
     let failures = messages.iter().filter(|it| it["type"].to_string().contains("needs_person"));
     assert_eq!(failures.count(), 1, "{messages:#?}");

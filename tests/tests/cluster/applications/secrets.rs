@@ -145,7 +145,8 @@ async fn new_host_gets_secrets_only_after_grant() -> Result<()> {
 
     let stored = fs::read(fixture.fleet.agents[0].state.join("services/web/secrets/values.json"))?;
     let stored: serde_json::Value = serde_json::from_slice(&stored)?;
-    let batch = stored["values"].as_object().and_then(|it| it.keys().next()).context("missing batch")?.clone();
+    let batch =
+        stored["values"].as_object().and_then(|it| it.keys().next()).context("missing batch")?.clone();
     let values = vec![v1::SecretValue { batch, name: "PASSWORD".into(), value: String::new() }];
     let channel =
         trust::connect_as(fixture.fleet.credentials_of(new)?, fixture.fleet.agents[0].address).await?;

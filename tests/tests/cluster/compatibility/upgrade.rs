@@ -271,7 +271,8 @@ async fn current_cli_rolls_back_repeatedly_on_old_agents(release: Released) -> R
         ids.push(fixture.serve(&Recipe::good(name)).await?.release.context("missing release")?.id);
     }
     let rollback_to_last = format!("rollback --to {} --wait", ids[2]);
-    for (command, id) in [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&rollback_to_last, &ids[2])]
+    for (command, id) in
+        [("rollback --wait", &ids[1]), ("rollback --wait", &ids[0]), (&rollback_to_last, &ids[2])]
     {
         run_ok(&fixture, &[0], command).await?;
         fixture.all_on(id).await?;

@@ -78,7 +78,8 @@ async fn voter_removed_while_frozen_rejoins() -> Result<()> {
     assert_eq!(fixture.pids().await?, pids, "services must not restart");
     let release = deploy(&mut fixture, away, "release-2").await?;
     let status = fixture.wait_at(away, "the status is fresh", |status| !status.stale).await?;
-    let runs = host(&status, &name).and_then(|host| host.current.clone()).context("missing current release")?;
+    let runs =
+        host(&status, &name).and_then(|host| host.current.clone()).context("missing current release")?;
     assert_eq!(runs.id, release);
     assert_eq!(
         fixture.events_at(away).await?,
@@ -215,7 +216,8 @@ async fn all_hosts_can_be_replaced_during_rollouts() -> Result<()> {
         }
         let source = fixture.release(&recipe)?;
         let push = fixture.push_at(joiner, &source, Some(policy())).await??;
-        wait_until_serving(&fixture, joiner, &name, &push.release.clone().context("missing release")?.id).await?;
+        wait_until_serving(&fixture, joiner, &name, &push.release.clone().context("missing release")?.id)
+            .await?;
         retire(&mut fixture, joiner, number).await?;
         let gone: Vec<usize> = (0..=number).collect();
         let ended = fixture.watch_without(&push, &gone).ended().await?;

@@ -55,7 +55,8 @@ async fn unknown_migration_result_waits_for_operator() -> Result<()> {
     let release = push.release.clone().context("missing release")?.id;
     let migration =
         web(&status).and_then(|web| web.migrations.iter().find(|migration| migration.release == release));
-    let state = migration.and_then(|migration| migration.state.clone()).context("missing migration's state")?;
+    let state =
+        migration.and_then(|migration| migration.state.clone()).context("missing migration's state")?;
     assert_eq!(state.word(), MigrationWord::Unknown, "{state:#?}");
     assert_eq!(fixture.pids().await?, before, "no host should change");
 

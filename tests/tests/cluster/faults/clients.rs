@@ -36,7 +36,11 @@ async fn read_to_end(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::End
     loop {
         let message =
             timeout(WAIT_TIMEOUT, stream.message()).await.context("waited for a message of a watch")??;
-        match message.context("the watch ended without the end of its rollout")?.item.context("missing item")? {
+        match message
+            .context("the watch ended without the end of its rollout")?
+            .item
+            .context("missing item")?
+        {
             Item::Event(event) => {
                 let at = event.cursor.map(|cursor| (cursor.revision, cursor.index));
                 ensure!(last < at, "{at:?} came after {last:?}");

@@ -32,7 +32,8 @@ impl Job {
     /// Runs the step, and expects this exit code and these words in its summary.
     async fn expect_exit(&self, code: i32, expected: &[&str]) -> Result<()> {
         let action = fs::read_to_string(Path::new(ROOT).join("action.yml"))?;
-        let script = action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("missing step")?;
+        let script =
+            action.lines().find_map(|line| line.trim().strip_prefix("run: ")).context("missing step")?;
         let dir = tempfile::tempdir()?;
         let summary = dir.path().join("summary");
         let outputs = dir.path().join("outputs");
@@ -50,7 +51,10 @@ impl Job {
         ensure!(output.status.code() == Some(code), "expected exit code {code}: {output:?}");
         assert_eq!(fs::read_to_string(outputs)?, format!("exit-code={code}\n"));
         let summary = fs::read_to_string(summary)?;
-        ensure!(expected.iter().all(|expected| summary.contains(expected)), "{expected:?} are not all in {summary}");
+        ensure!(
+            expected.iter().all(|expected| summary.contains(expected)),
+            "{expected:?} are not all in {summary}"
+        );
         Ok(())
     }
 }

@@ -36,8 +36,11 @@ async fn no_op_command_fails_only_when_service_is_down() -> Result<()> {
     let broken = fixture.dir().join("broken");
     let first = format!("[ ! -e '{}' ] || exit 3", broken.display());
     let old = fixture.serve(&Recipe::good("release-1")).await?.release.expect("missing release");
-    let new =
-        fixture.serve(&Recipe { first, ..Recipe::good("release-2") }).await?.release.expect("missing release");
+    let new = fixture
+        .serve(&Recipe { first, ..Recipe::good("release-2") })
+        .await?
+        .release
+        .expect("missing release");
     fs::write(&broken, "")?;
     let results = [(0, "DEGRADED, 0 of 1 in service (1 instance still serves)"), (2, "DOWN, 0 of 1")];
     for (pid, result) in service_pids(&fixture.fleet.agents[0]).into_iter().zip(results) {

@@ -52,8 +52,9 @@ async fn status_counts_the_memory_of_children_and_orphans() -> Result<()> {
 
     // The orphans are children of the keepers too.
     let status = fixture.fleet.status().await?;
-    let pid =
-        host(&status, "h2").and_then(|it| it.health.as_ref()?.instances[1].pid).context("missing instance")?;
+    let pid = host(&status, "h2")
+        .and_then(|it| it.health.as_ref()?.instances[1].pid)
+        .context("missing instance")?;
     signal(Pid::from_raw(pid.cast_signed()).context("missing pid")?, Signal::KILL)?;
     wait_for_output(&fixture, "status", "restarted once").await?;
     Ok(())

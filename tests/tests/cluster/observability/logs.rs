@@ -76,7 +76,10 @@ async fn logs_of_all_hosts_are_merged_and_labelled() -> Result<()> {
     assert!(items.iter().all(|item| item["at_ms"].is_u64()), "{items:#?}");
     let migrated: Vec<&Value> = items.iter().filter(|item| item["stream"] == "migrate").collect();
     assert_eq!(migrated.len(), 1, "expected once per fleet: {items:#?}");
-    assert!(migrated[0]["text"].as_str().context("expected a string")?.starts_with("migrated "), "{migrated:#?}");
+    assert!(
+        migrated[0]["text"].as_str().context("expected a string")?.starts_with("migrated "),
+        "{migrated:#?}"
+    );
     for host in ["h1", "h2", "h3"] {
         let served = items.iter().find(|item| of_host(item, host) && item["stream"] == "serve");
         let served = served.with_context(|| format!("missing line of {host} in {items:#?}"))?;

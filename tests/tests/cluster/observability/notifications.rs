@@ -81,29 +81,29 @@ async fn messages_survive_receiver_outage_and_failover() -> Result<()> {
 
     let bad = |name| fixture.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good(name) });
     let failed = fixture.push(&bad("release-2")?, policy()).await?;
-    let message = live.gets("rolled_back").await?;
+    let message = live.wait_for_message("rolled_back").await?;
     assert_eq!(message.json["data"]["rollout"], format!("r{}", failed.rollout));
     assert!(message.text.contains("exited") && message.text.contains("quarantined"), "{message:?}");
 
     let pausing = v1::Policy { on_failure: v1::OnFailure::Pause.into(), ..policy() };
     let halted = fixture.push(&bad("release-3")?, pausing).await?;
-    let text = live.gets("explain halted").await?.text;
+    let text = live.wait_for_message("explain halted").await?.text;
     assert!(text.contains("exited") && text.contains("deployinator abort"), "{text}");
     replace_leader(&mut fixture).await?;
     // The new leader reports this outage, so it has also had the time to repeat the halt.
     break_service(&fixture)?;
-    live.gets("web is down: 0 of 3").await?;
+    live.wait_for_message("web is down: 0 of 3").await?;
     fs::remove_file(fixture.dir().join("broken"))?;
     run_ok(&fixture, &[0, 1, 2], "abort --service web").await?;
-    live.gets(&format!("rollout r{} of web: ", halted.rollout)).await?;
+    live.wait_for_message(&format!("rollout r{} of web: ", halted.rollout)).await?;
     let last = fixture.serve(&Recipe::good("release-4")).await?;
     let state = backup(&fixture).await?;
     replace_leader(&mut fixture).await?;
-    live.gets("web is up again").await?;
-    live.gets(&format!("r{} of web: completed", last.rollout)).await?;
+    live.wait_for_message("web is up again").await?;
+    live.wait_for_message(&format!("r{} of web: completed", last.rollout)).await?;
 
     late.start(ACCEPT)?;
-    late.gets("web is up again").await?;
+    late.wait_for_message("web is up again").await?;
     poll_until("both have the same messages", async || (late.distinct() == live.distinct()).then_some(()))
         .await?;
     let messages = late.distinct();
@@ -146,16 +146,16 @@ async fn faulty_receivers_do_not_cause_delays() -> Result<()> {
     let options =
         format!("--service api --service jobs --reason <!channel> --policy {} --wait", file.display());
     run_ok(&fixture, &[0], &format!("push {sleeper} {options}")).await?;
-    hanging.gets("of api, jobs: completed").await?;
+    hanging.wait_for_message("of api, jobs: completed").await?;
     fixture.serve(&Recipe::good("release-1")).await?;
 
-    busy.gets("of web: completed").await?;
+    busy.wait_for_message("of web: completed").await?;
     let requests = busy.all();
     assert_eq!((requests.len(), busy.distinct().len()), (3, 2), "a joint push should send one message");
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(3), "Retry-After should be honoured");
     assert!(requests[0].text.contains("&lt;!channel&gt;") && !requests[0].text.contains('<'));
 
-    strict.gets("of web: completed").await?;
+    strict.wait_for_message("of web: completed").await?;
     let kinds: Vec<_> = strict.all().iter().map(|it| it.json["type"].clone()).collect();
     assert_eq!(kinds, ["ended", "ended", "ended", "dropped", "ended"]);
     wait_for_output(&fixture, "status", "notify.a: no answer within 15 s").await.map(drop)
@@ -182,7 +182,10 @@ async fn target_exists_while_any_host_configures_it() -> Result<()> {
     wait_for_output(&fixture, "status", "lacks notify.team").await?;
     let push = fixture.serve(&Recipe::good("release-2")).await?;
     replace_leader(&mut fixture).await?;
-    assert_eq!(receiver.gets("completed").await?.json["data"]["rollout"], format!("r{}", push.rollout));
+    assert_eq!(
+        receiver.wait_for_message("completed").await?.json["data"]["rollout"],
+        format!("r{}", push.rollout)
+    );
 
     (0..3)
         .filter(|number| *number != leader)
@@ -201,7 +204,7 @@ async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
     let live = Receiver::up(ACCEPT)?;
     let mut fixture = formed(1, &(late.webhook("late") + &live.webhook("live"))).await?;
     fixture.serve(&Recipe::good("release-1")).await?;
-    let original = live.gets("completed").await?;
+    let original = live.wait_for_message("completed").await?;
     backup(&fixture).await?;
     fixture.fleet.lose(0)?;
     late.start(ACCEPT)?;
@@ -216,10 +219,10 @@ async fn restore_delivers_pending_messages_with_same_ids() -> Result<()> {
     )
     .await?;
     wait_for_new_cluster(&fixture, 0, &empty).await?;
-    assert_eq!(late.gets("completed").await?.text, original.text);
+    assert_eq!(late.wait_for_message("completed").await?.text, original.text);
     fixture.fleet.formed().await?;
     let push = fixture.serve(&Recipe::good("release-2")).await?;
-    late.gets(&format!("r{} of web: completed", push.rollout)).await.map(drop)
+    late.wait_for_message(&format!("r{} of web: completed", push.rollout)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,8 +236,10 @@ async fn older_agent_disables_sending_with_a_notice() -> Result<()> {
     fixture.fleet.formed().await?;
     fixture.serve(&Recipe::good("release-1")).await?;
     let why = "sends no notifications below fleet level 3";
-    poll_until("the log reports the cause", async || fs::read_to_string(&fixture.fleet.agents[1].log).ok()?.find(why))
-        .await?;
+    poll_until("the log reports the cause", async || {
+        fs::read_to_string(&fixture.fleet.agents[1].log).ok()?.find(why)
+    })
+    .await?;
     fixture.fleet.stop(0).await?;
     fixture.wait_at(1, "the status says why", |it| it.notices.iter().any(|it| it.text.contains(why))).await?;
     assert!(receiver.all().is_empty());
@@ -260,7 +265,7 @@ async fn notify_test_and_check_redact_their_errors() -> Result<()> {
         anyhow::Ok(())
     };
     run("notify-test", 0, "notify.team: delivered").await?;
-    receiver.gets("test message from h1").await?.assert_signed();
+    receiver.wait_for_message("test message from h1").await?.assert_signed();
     run("notify-test team", 1, "redirects are not followed").await?;
     run("notify-test teem", 64, "choose one of: team").await?;
     fs::rename(receiver.files.path().join("url"), receiver.files.path().join("secret"))?;
@@ -285,16 +290,16 @@ async fn messages_report_gates_approvals_and_alarms() -> Result<()> {
     fixture.set_policy(&(gate("start") + &gate("done") + &errors)).await?;
     let push = fixture.push_at(0, &fixture.release(&Recipe::good("release-2"))?, None).await??;
 
-    let message = receiver.gets("at-start has 0 of 1").await?;
+    let message = receiver.wait_for_message("at-start has 0 of 1").await?;
     let approve = format!("approve r{}", push.rollout);
     assert!(message.text.contains("web needs an approval") && message.text.contains(&approve), "{message:?}");
     assert!(message.text.contains("push of dir-"), "{message:?}");
     run_ok(&fixture, &[0], &approve).await?;
-    receiver.gets("at-done has 0 of 1").await?;
+    receiver.wait_for_message("at-done has 0 of 1").await?;
     run_ok(&fixture, &[0], "freeze --reason incident-4711").await?;
-    receiver.gets("incident-4711").await?;
+    receiver.wait_for_message("incident-4711").await?;
     alarm.fail(true);
-    let text = receiver.gets("rolled_back").await?.text;
+    let text = receiver.wait_for_message("rolled_back").await?.text;
     assert!(text.contains("alarm errors fired") && text.contains("at-start approved by engineer"), "{text}");
     assert!(!text.contains("is quarantined"), "{text}");
     Ok(())

@@ -20,7 +20,8 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     command.args(arguments.split(' ')).env("USER", "ann").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
-    let code = output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
+    let code =
+        output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     let text = [output.stdout, output.stderr].concat();
     Ok(CliResult { code, text: String::from_utf8_lossy(&text).into_owned() })
 }

@@ -22,7 +22,8 @@ async fn run(fixture: &TestFleet, arguments: &str) -> Result<CliResult> {
     let output = timeout(WAIT_TIMEOUT * 2, command.output()).await;
     let output = output.with_context(|| format!("waited until `{arguments}` exited"))??;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    let code = output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
+    let code =
+        output.status.code().with_context(|| format!("`{arguments}` exited with {}", output.status))?;
     Ok(CliResult { code, out: text(output.stdout), err: text(output.stderr) })
 }
 
@@ -53,8 +54,11 @@ async fn rollout_is_paused_resumed_and_aborted() -> Result<()> {
     assert!(run_ok(&fixture, resume).await?.contains("resumed"));
     watch.until_phase(HostPhase::Probing).await?;
     let output = run_ok(&fixture, "abort --service web").await?;
-    let back =
-        output.split('`').nth(1).and_then(|it| it.strip_prefix("deployinator ")).context("missing command")?;
+    let back = output
+        .split('`')
+        .nth(1)
+        .and_then(|it| it.strip_prefix("deployinator "))
+        .context("missing command")?;
     let result = run(&fixture, back).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     assert!(result.out.contains("aborted"), "{result:#?}");
@@ -144,7 +148,8 @@ async fn quarantine_and_policy_commands_take_effect() -> Result<()> {
     let result = run(&fixture, &format!("push {source} --service web --wait")).await?;
     assert_eq!(result.code, 1, "{result:#?}");
     let output = run_ok(&fixture, "quarantine list").await?;
-    let release = output.split_whitespace().find(|word| word.starts_with("dir-")).context("missing release")?;
+    let release =
+        output.split_whitespace().find(|word| word.starts_with("dir-")).context("missing release")?;
     run_ok(&fixture, &format!("quarantine lift {release} --service web --reason disk --yes")).await?;
     assert!(run_ok(&fixture, "quarantine list").await?.contains("no release is quarantined"));
 

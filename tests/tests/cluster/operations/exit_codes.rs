@@ -87,8 +87,10 @@ async fn push_exit_code_reflects_the_outcome() -> Result<()> {
     let abort = api::v1::AbortRequest { service: "web".into(), by: by("over"), leave: false, basis: None };
     client(fixture.fleet.agents[0].address).await?.abort(abort).await?;
     let history = fixture.history_at(0).await?;
-    let aborted =
-        history.iter().find(|rollout| rollout.kind() == api::v1::RolloutKind::Push).context("missing push")?;
+    let aborted = history
+        .iter()
+        .find(|rollout| rollout.kind() == api::v1::RolloutKind::Push)
+        .context("missing push")?;
     let result = run(&fixture, &["watch", &format!("r{}", aborted.id), "--service", "web"]).await?;
     assert_eq!(result.code, 1, "aborted: {result:#?}");
     let result = run(&fixture, &["watch", "--service", "web"]).await?;

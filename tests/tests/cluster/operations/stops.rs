@@ -52,7 +52,10 @@ async fn concurrent_drains_take_all_slots_atomically() -> Result<()> {
     tokio::try_join!(run_ok(&fixture, &[0], "hosts drain h1"), run_ok(&fixture, &[1], "hosts drain h2"))?;
     wait_for_output(&fixture, "status jobs", "no free slot").await?;
     let status = fixture.fleet.status().await?;
-    assert!(web(&status).context("missing web")?.hosts.iter().all(|host| host.change.is_none()), "{status:#?}");
+    assert!(
+        web(&status).context("missing web")?.hosts.iter().all(|host| host.change.is_none()),
+        "{status:#?}"
+    );
 
     run_ok(&fixture, &[0], "hosts admit h3 --service jobs").await?;
     let is_parked = |status: &StatusResponse, name| {

@@ -225,7 +225,8 @@ async fn original_backup_restores_a_lost_rebuilt_cluster() -> Result<()> {
     let (mut fixture, first) = TestFleet::serving(2).await?;
     let shown = show(&fixture, 0).await?;
     let [voter] = &shown.voters[..] else { anyhow::bail!("expected one voter: {shown:?}") };
-    let one = (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("missing voter")?;
+    let one =
+        (0..2).find(|number| fixture.fleet.agents[*number].host == voter.host).context("missing voter")?;
     let other = 1 - one;
     let old = shown.cluster.clone();
     let [one_name, other_name] = [one, other].map(|number| fixture.fleet.agents[number].host.clone());

@@ -75,11 +75,7 @@ async fn minority_recovers_mid_rollout_and_voter_rejoins() -> Result<()> {
     ensure!(output.contains("was rebuilt on") && output.contains("resume --service web"), "{output}");
     let new = wait_for_new_cluster(&fixture, left[0], &old).await?;
     assert_eq!(wait_for_new_cluster(&fixture, left[1], &old).await?, new);
-    assert_eq!(
-        [fixture.fleet.pid(left[0])?, fixture.fleet.pid(left[1])?],
-        agents,
-        "no agent should restart"
-    );
+    assert_eq!([fixture.fleet.pid(left[0])?, fixture.fleet.pid(left[1])?], agents, "no agent should restart");
     for number in left.into_iter().filter(|number| *number != changing) {
         let name = &fixture.fleet.agents[number].host;
         assert_eq!(service_pid(&fixture.fleet.agents[number])?, pids[name], "{name} should keep serving");

@@ -38,7 +38,13 @@ fn release(fixture: &TestFleet, name: &str, megabytes: u64) -> Result<String> {
 }
 
 async fn last_pushed(fixture: &TestFleet, at: usize) -> Result<api::v1::Release> {
-    fixture.history_at(at).await?.into_iter().next().and_then(|rollout| rollout.target).context("missing rollout")
+    fixture
+        .history_at(at)
+        .await?
+        .into_iter()
+        .next()
+        .and_then(|rollout| rollout.target)
+        .context("missing rollout")
 }
 
 fn has(fixture: &TestFleet, host: usize, id: &str) -> bool {

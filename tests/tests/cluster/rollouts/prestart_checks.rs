@@ -9,8 +9,9 @@ use tests::{TestFleet, WAIT_TIMEOUT, hold, policy, run_cli};
 
 /// Waits until the push is held with these words.
 async fn wait_until_held(fixture: &mut TestFleet, expected: &str) -> Result<()> {
-    let has_hold =
-        |status: &v1::StatusResponse| hold(status, "staging").is_some_and(|hold| hold.text.contains(expected));
+    let has_hold = |status: &v1::StatusResponse| {
+        hold(status, "staging").is_some_and(|hold| hold.text.contains(expected))
+    };
     fixture.fleet.wait_for("a hold names the cause", WAIT_TIMEOUT, has_hold).await.map(drop)
 }
 

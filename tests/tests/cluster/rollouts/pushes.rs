@@ -104,7 +104,10 @@ async fn push_queues_behind_a_rollback() -> Result<()> {
     let rolled_back =
         events.iter().position(|event| event.rollout == Some(old.rollout) && event.kind == "rollout_ended");
     let began = events.iter().position(|event| event.rollout == Some(new.rollout) && event.kind == "granted");
-    assert!(rolled_back.context("missing end of the old rollout")? < began.context("missing grant of the new rollout")?);
+    assert!(
+        rolled_back.context("missing end of the old rollout")?
+            < began.context("missing grant of the new rollout")?
+    );
     Ok(())
 }
 
@@ -168,8 +171,12 @@ async fn non_voter_answers_every_call() -> Result<()> {
     let show = first_client.cluster_show(v1::ClusterShowRequest {}).await?.into_inner();
     let voters: BTreeSet<String> = show.voters.iter().map(|voter| voter.host.clone()).collect();
     assert_eq!(voters.len(), 3, "{show:#?}");
-    let follower =
-        fixture.fleet.agents.iter().position(|agent| !voters.contains(&agent.host)).context("missing follower")?;
+    let follower = fixture
+        .fleet
+        .agents
+        .iter()
+        .position(|agent| !voters.contains(&agent.host))
+        .context("missing follower")?;
     let member = fixture.other_than(&[follower])?;
     let all: Vec<usize> = (0..4).filter(|number| *number != follower).collect();
 
@@ -268,7 +275,9 @@ async fn abort_reverts_updated_hosts() -> Result<()> {
     while let Some(message) = unnamed.message().await? {
         last = message.item;
     }
-    let Some(v1::watch_response::Item::Ended(seen)) = last else { anyhow::bail!("expected an end message: {last:?}") };
+    let Some(v1::watch_response::Item::Ended(seen)) = last else {
+        anyhow::bail!("expected an end message: {last:?}")
+    };
     assert_eq!((seen.rollout, seen.outcome(), seen.exit_code), (push.rollout, v1::Outcome::Aborted, 1));
     let status = fixture.all_on(&id(&first)?).await?;
     assert_eq!(fixture.answers().await?, vec![id(&first)?; 3]);
@@ -306,8 +315,10 @@ async fn paused_rollout_starts_no_host_until_it_is_resumed() -> Result<()> {
     client(fixture.fleet.agents[0].address).await?.resume(resume).await?;
     let ended = watch.ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (v1::Outcome::Completed, 0), "{ended:#?}");
-    let paused = watch.events.iter().position(|event| event.kind == "paused").context("missing pause event")?;
-    let resumed = watch.events.iter().position(|event| event.kind == "resumed").context("missing resume event")?;
+    let paused =
+        watch.events.iter().position(|event| event.kind == "paused").context("missing pause event")?;
+    let resumed =
+        watch.events.iter().position(|event| event.kind == "resumed").context("missing resume event")?;
     let granted = watch.events[paused..resumed].iter().filter(|event| event.kind == "granted").count();
     assert_eq!(granted, 0, "{}", watch.seen());
     Ok(())

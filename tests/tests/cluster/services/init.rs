@@ -25,7 +25,10 @@ fn child(parent: Pid, subcommand: &str) -> Result<Pid> {
     let matches = |pid: &Pid| {
         has(*pid, "status", format!("PPid:\t{parent}\n")) && has(*pid, "cmdline", format!("\0{subcommand}\0"))
     };
-    reaper::descendants().into_iter().find(matches).with_context(|| format!("missing process for `{subcommand}`"))
+    reaper::descendants()
+        .into_iter()
+        .find(matches)
+        .with_context(|| format!("missing process for `{subcommand}`"))
 }
 
 /// Returns the pid of `init`, as seen from outside its namespace.

@@ -18,8 +18,11 @@ const GATES: &str = "gate = [
 /// Runs the first command that a section offers.
 async fn follow(fixture: &TestFleet, browser: &Browser, section: &str, options: &str) -> Result<()> {
     let command = browser.eval(&format!("$('{section} .command code').textContent")).await?;
-    paste(fixture, &format!("{} {options}", command.as_str().context("missing command")?.replace("WHY", "urgent")))
-        .await
+    paste(
+        fixture,
+        &format!("{} {options}", command.as_str().context("missing command")?.replace("WHY", "urgent")),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -70,7 +70,8 @@ async fn bad_release_is_rolled_back_after_its_canary(fixture: &TestFleet) -> Res
     assert_eq!(fixture.answers().await?, before);
     assert!(load.stop().await.reasons.keys().any(|reason| reason.contains("500")));
 
-    let push = fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("missing rollback")?;
+    let push =
+        fixture.history_at(0).await?.iter().find_map(|it| it.rollback_of).context("missing rollback")?;
     let events = fixture.events_at(0).await?;
     assert_eq!(events.iter().filter(|it| it.rollout == Some(push) && it.kind == "granted").count(), 1);
     assert!(events.iter().all(|it| it.kind != "quarantined" && it.kind != "host_failed"));

@@ -44,8 +44,10 @@ fn builder_signs_uploads_and_updates_the_channel() -> Result<()> {
     );
     let path = fixture.fake("aws", &aws)?;
 
-    let script =
-        secrets["script"].as_str().context("missing script")?.replace("/run/deployinator-builder", text(&run));
+    let script = secrets["script"]
+        .as_str()
+        .context("missing script")?
+        .replace("/run/deployinator-builder", text(&run));
     stdout_of(std::process::Command::new("bash").args(["-euc", &script]).env("PATH", &path).output()?)?;
     assert_eq!(fs::read_to_string(run.join("token"))?, "secret of /ci/token");
     assert_eq!(fs::read_to_string(run.join("signing-key"))?, "secret of /ci/key");
@@ -117,7 +119,8 @@ fn runner_uses_host_name_and_builds_flakes_on_disk() -> Result<()> {
 fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
     let fixture = NixosFixture::new()?;
     let template = fs::read_to_string(format!("{ROOT}/terraform/builder/userdata.sh.tftpl"))?;
-    let (_, rest) = template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("missing file")?;
+    let (_, rest) =
+        template.split_once("cat > configuration.nix <<'END_OF_FILE'\n").context("missing file")?;
     let (module, _) = rest.split_once("END_OF_FILE").context("missing end of the file")?;
     // Each variable stands for its own name.
     let module = module
@@ -132,6 +135,10 @@ fn terraform_builder_has_auto_upgrade_name_and_label() -> Result<()> {
     let runner = fixture.evaluated(&module, RUNNER)?;
     assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
     assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
-    assert_eq!(runner["extraPackages"][1], text(&fixture.nix.path("programs")), "the CLI should be on the PATH");
+    assert_eq!(
+        runner["extraPackages"][1],
+        text(&fixture.nix.path("programs")),
+        "the CLI should be on the PATH"
+    );
     Ok(())
 }

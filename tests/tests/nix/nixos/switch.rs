@@ -120,7 +120,8 @@ fn units_find_their_programs_without_usr_bin() -> Result<()> {
     ] {
         let text =
             fs::read_to_string(format!("{system}/etc/systemd/system/{unit}.service.d/overrides.conf"))?;
-        let path = text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("missing PATH")?;
+        let path =
+            text.lines().find_map(|line| line.strip_prefix("Environment=PATH=")).context("missing PATH")?;
         let finds =
             |program: &str| path.split(':').any(|folder| PathBuf::from(folder).join(program).exists());
         for program in programs.split(' ') {

@@ -99,7 +99,10 @@ fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
         ("boot.crashDump.enable = true;", "boot.crashDump.enable"),
     ] {
         assert_warns(&fixture, &format!("{{ lib, ... }}: {}", system_host("", extra)), expected)?;
-        assert_no_warning(&fixture, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), extra)))?;
+        assert_no_warning(
+            &fixture,
+            &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), extra)),
+        )?;
     }
     for (keys, mistake, remedy) in [
         ("", amazon, r#"services.deployinator.requiredFiles = [ "20-fleet.toml" ];"#),

@@ -6,7 +6,8 @@ use model::planner::AlarmReading;
 use crate::fixture::{REGION, TestAccount};
 
 async fn read(account: &TestAccount, account_id: &str, name: &str) -> AlarmReading {
-    let arn = format!("arn:aws:cloudwatch:{REGION}:{account_id}:alarm:{name}").parse().expect("ARN should parse");
+    let arn =
+        format!("arn:aws:cloudwatch:{REGION}:{account_id}:alarm:{name}").parse().expect("ARN should parse");
     account.session().alarms().read(&arn).await
 }
 

@@ -20,8 +20,8 @@ use tokio::{
 };
 
 use crate::{
-    scaling::call_scaling_group,
     fixture::{REGION, Service, TestAccount, fast_options, target_of, wait_for},
+    scaling::call_scaling_group,
 };
 
 struct BalancerFixture {
@@ -225,7 +225,10 @@ async fn session_calls_share_one_rate_limit() {
     let limit = u64::from(aws::rate_limit::BURST) + refilled;
     let calls = account.calls("elasticloadbalancing:DescribeTargetHealth").await
         + account.calls("elasticloadbalancing:DescribeTargetGroups").await;
-    assert!(u64::from(aws::rate_limit::BURST) <= calls && calls <= limit, "{calls} calls, and {rejected} refused");
+    assert!(
+        u64::from(aws::rate_limit::BURST) <= calls && calls <= limit,
+        "{calls} calls, and {rejected} refused"
+    );
 }
 
 #[tokio::test]
@@ -235,7 +238,8 @@ async fn api_calls_match_the_policy() {
     let id = account.instance(service.ip()).await;
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session =
+        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     balancer.check(&target).await.expect("check");
     balancer.join(&target).await.expect("join");
@@ -247,7 +251,9 @@ async fn api_calls_match_the_policy() {
     let fleet = aws::Fleet { tags, address, port: 1, poll };
     ports::Inventory::list(&session.inventory(fleet)).await.expect("list");
     account.control.put_object("releases", "web", b"/a".to_vec()).await.expect("store the object");
-    let object = session.object(&"s3://releases/web".parse().expect("address should be valid")).expect("address should be in S3");
+    let object = session
+        .object(&"s3://releases/web".parse().expect("address should be valid"))
+        .expect("address should be in S3");
     ports::Channel::poll(&object, None).await.expect("poll");
     for (backend, name) in [("ssm", "/web"), ("secretsmanager", "web")] {
         account.control.put_object(backend, name, b"secret".to_vec()).await.expect("store the secret");
@@ -300,7 +306,8 @@ async fn sweep_removes_only_unhealthy_orphaned_targets() {
     // Without a listener there are no health checks, so nothing is swept.
     account.control.detach("web").await.unwrap();
     let target_group = Group { arn: group.arn.clone(), name: group.name.clone(), port: other.address.port() };
-    let swept = account.session().sweep(REGION, &target_group, &[other.address.ip()].into()).await.expect("sweep");
+    let swept =
+        account.session().sweep(REGION, &target_group, &[other.address.ip()].into()).await.expect("sweep");
     assert_eq!((swept.deregistered, swept.left), (vec![], vec![other.address.to_string()]));
 }
 
@@ -327,7 +334,11 @@ async fn leave_returns_longest_known_drain_time() {
         balancer.join(&target).await.expect("join");
         account.control.add_fault(&Fault::of(GET_ATTRIBUTES, cause)).await.unwrap();
         assert_eq!(balancer.leave(&target).await.expect("leave despite the fault"), None, "{cause:?}");
-        assert_eq!(balancer.health(&target).await.expect("query health"), TargetHealth::Draining, "{cause:?}");
+        assert_eq!(
+            balancer.health(&target).await.expect("query health"),
+            TargetHealth::Draining,
+            "{cause:?}"
+        );
         account.control.clear_faults().await.unwrap();
     }
 }

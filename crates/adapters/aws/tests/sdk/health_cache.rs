@@ -58,8 +58,11 @@ async fn hundred_steady_hosts_share_one_call() {
     account.control.reset_calls().await.unwrap();
     let health_cache = session.health_cache();
     for _ in 0..5 {
-        let all = join_all(targets.iter().map(|target| cached_health(&health_cache, &group, target, MAX_AGE))).await;
-        let all: Vec<TargetHealth> = all.into_iter().map(|health| health.expect("missing response")).collect();
+        let all =
+            join_all(targets.iter().map(|target| cached_health(&health_cache, &group, target, MAX_AGE)))
+                .await;
+        let all: Vec<TargetHealth> =
+            all.into_iter().map(|health| health.expect("missing response")).collect();
         assert_eq!((&all[0], &all[1]), (&TargetHealth::InService, &TargetHealth::Initial));
     }
     let calls = account.control.calls().await.unwrap();
@@ -78,7 +81,8 @@ async fn cached_health_matches_direct_query() {
     let health_cache = session.health_cache();
     let both = async || {
         let own = balancer.health(&target).await.expect("direct query");
-        let cached = cached_health(&health_cache, &group, &target, Duration::ZERO).await.expect("cached query");
+        let cached =
+            cached_health(&health_cache, &group, &target, Duration::ZERO).await.expect("cached query");
         assert_eq!(cached, own);
         own
     };
@@ -115,6 +119,8 @@ async fn throttled_call_is_not_repeated_per_host() {
     }
     assert_eq!(account.calls(HEALTH).await, 1);
     account.control.clear_faults().await.unwrap();
-    wait_for("the call to be retried", async || cached_health(&health_cache, &group, &target, MAX_AGE).await.is_ok())
-        .await;
+    wait_for("the call to be retried", async || {
+        cached_health(&health_cache, &group, &target, MAX_AGE).await.is_ok()
+    })
+    .await;
 }

@@ -74,8 +74,10 @@ async fn check_reregistration(restarted: bool) {
     balancer.check(&target).await.expect("preflight should pass");
     let before = SavedState { left: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
-    wait_for("the target to be removed", async || balancer.health(&target).await.expect("query") == TargetHealth::Absent)
-        .await;
+    wait_for("the target to be removed", async || {
+        balancer.health(&target).await.expect("query") == TargetHealth::Absent
+    })
+    .await;
     let next = || target_of(&account.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
     let balancer = if restarted { next() } else { balancer };
     balancer.join(&target).await.expect("join with the saved zone");

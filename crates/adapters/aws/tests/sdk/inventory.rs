@@ -77,7 +77,8 @@ async fn termination_is_permanent_but_stop_is_not() {
     wait_for_list(&inventory, "the termination", &[(&gone, terminated)]).await;
     account.control.act(&gone, Act::Forget).await.unwrap();
     account.control.act(&stopped, Act::Start).await.unwrap();
-    wait_for_list(&inventory, "the stopped one to be back", &[(&gone, terminated), (&stopped, present)]).await;
+    wait_for_list(&inventory, "the stopped one to be back", &[(&gone, terminated), (&stopped, present)])
+        .await;
 }
 
 #[tokio::test]

@@ -12,7 +12,8 @@ async fn terminating_instance_is_not_registered() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session =
+        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     for state in ["Terminated", "Standby", "Warmed:Stopped"] {
         account.control.set_lifecycle(&id, Some(state)).await.expect("set lifecycle state");
@@ -49,7 +50,8 @@ async fn registration_racing_termination_is_undone() {
     let id = account.instance(service.ip()).await;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let (group, _) = account.group("web", &fast_options(TargetType::Instance)).await;
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session =
+        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     let wait_for_deregistration = || async {
         let is_absent = async || {

@@ -16,8 +16,8 @@ use tokio::{
 };
 
 use crate::{
-    proof::{binding, host},
     fixture::TestAccount,
+    proof::{binding, host},
 };
 
 const SEED: u64 = 20_261_223;
@@ -246,7 +246,10 @@ async fn malformed_responses_are_rejected() {
         );
     }
     let person = answer("arn:aws:iam::123456789012:user/ops/a:b/ann", "AIDAIOSFODNN7EXAMPLE1");
-    let person = stub.verdict(&sts, &proof, "200 OK", person.as_bytes()).await.expect("user ARN with a path should parse");
+    let person = stub
+        .verdict(&sts, &proof, "200 OK", person.as_bytes())
+        .await
+        .expect("user ARN with a path should parse");
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
 }
 

@@ -88,8 +88,10 @@ async fn preflight_fails_in_zone_without_balancer() {
     for (zone, reached) in [("b", true), ("d", false)] {
         let zone = format!("{REGION}{zone}");
         let id = account.instance_in(Some(&zone), service.ip()).await;
-        let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-        let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+        let metadata =
+            account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
+        let session =
+            account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
         let (balancer, target) = target_of(&session, &[&group], &id, service.address);
         let checked = balancer.check(&target).await;
         assert_eq!(checked.is_ok(), reached, "{zone}");
@@ -146,7 +148,8 @@ async fn preflight_rejects_unregistrable_targets() {
     let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
     let (quic, _) = account.group("quic", &quic).await;
     let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
-        let session = account.session().on_instance_of(&metadata(responses).await).expect("address should be valid");
+        let session =
+            account.session().on_instance_of(&metadata(responses).await).expect("address should be valid");
         let (balancer, target) = target_of(&session, &[group], "h1", address);
         balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
     };

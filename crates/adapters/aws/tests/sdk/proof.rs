@@ -26,8 +26,10 @@ pub(crate) fn binding() -> Binding {
 pub(crate) async fn instance(account: &TestAccount, role: Option<&str>) -> (String, Session) {
     let new = NewInstance { role: role.map(str::to_owned), ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
-    let metadata = account.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let metadata =
+        account.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
+    let session =
+        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     (id, session)
 }
 
@@ -72,12 +74,18 @@ fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, he
     };
     let identity = credentials.clone().into();
     let parameters = v4::SigningParams::builder().identity(&identity).region(region).name("sts").time(at);
-    let parameters = parameters.settings(SigningSettings::default()).build().expect("signing parameters").into();
+    let parameters =
+        parameters.settings(SigningSettings::default()).build().expect("signing parameters").into();
     let headers = headers.iter().map(|name| (*name, value(name)));
     let body = SignableBody::Bytes(b"Action=GetCallerIdentity&Version=2011-06-15");
     let request = SignableRequest::new("POST", url, headers, body).expect("signable request");
     let (instructions, _) = sign(request, &parameters).expect("sign").into_parts();
-    instructions.headers().find(|(name, _)| *name == "authorization").expect("missing authorization header").1.to_owned()
+    instructions
+        .headers()
+        .find(|(name, _)| *name == "authorization")
+        .expect("missing authorization header")
+        .1
+        .to_owned()
 }
 
 const HEADERS: [&str; 5] =
@@ -88,7 +96,8 @@ async fn proof_identifies_instance_or_user() {
     let account = TestAccount::new().await;
     let (id, proof) = host(&account).await;
     let text = serde_json::to_string(&proof).expect("serialize");
-    let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&text).expect("proof should be a JSON object");
+    let fields: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_str(&text).expect("proof should be a JSON object");
     assert_eq!(fields.keys().collect::<Vec<_>>(), ["authorization", "date", "region", "token"]);
     let proof: Proof = serde_json::from_str(&text).expect("deserialize");
     let sts = account.session().sts();
@@ -105,7 +114,9 @@ async fn proof_identifies_instance_or_user() {
 
     let person = verified(&account, key(&account, &NewKey::user("ann")).await).await;
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
-    let refused = person.check_instance(&other.parse().unwrap(), &own).expect_err("user should not pass as an instance");
+    let refused = person
+        .check_instance(&other.parse().unwrap(), &own)
+        .expect_err("user should not pass as an instance");
     assert!(refused.to_string().starts_with("it is user ann (AIDA"), "{refused}");
 }
 
@@ -117,7 +128,8 @@ async fn instance_credentials_require_a_role() {
         (session, "there are no credentials: give the instance a role"),
         (account.session(), "this host is not known to be an instance"),
     ] {
-        let fault = session.instance_credentials().await.expect_err("environment credentials should be ignored");
+        let fault =
+            session.instance_credentials().await.expect_err("environment credentials should be ignored");
         assert!(Chain(&fault).to_string().contains(message), "{}", Chain(&fault));
     }
 }

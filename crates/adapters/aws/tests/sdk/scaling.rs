@@ -19,7 +19,8 @@ async fn on_instance(account: &TestAccount, tags_in_metadata: bool) -> (String, 
     let new = NewInstance { tags, tags_in_metadata, lifecycle, ..NewInstance::default() };
     let id = account.control.launch(&new).await.expect("launch").id;
     let metadata = account.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let session = account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
+    let session =
+        account.session().on_instance_of(&format!("http://{metadata}")).expect("address should be valid");
     (id, session)
 }
 
@@ -163,11 +164,13 @@ async fn endpoint_is_resolved_in_every_partition() {
         ("cn-north-1", false, "https://autoscaling.cn-north-1.amazonaws.com.cn"),
         ("us-gov-west-1", false, "https://autoscaling.us-gov-west-1.amazonaws.com"),
     ] {
-        let mut config = account.config().into_builder().region(Region::new(region)).use_dual_stack(dual_stack);
+        let mut config =
+            account.config().into_builder().region(Region::new(region)).use_dual_stack(dual_stack);
         // The tags come from the fake metadata service, so the real endpoint is never called.
         config.set_endpoint_url(None);
         let session = Session::new(config.build()).on_instance_of(&format!("http://{metadata}"));
-        let group = session.expect("address should be valid").scaling_group().await.expect("look up the group");
+        let group =
+            session.expect("address should be valid").scaling_group().await.expect("look up the group");
         let group = format!("{:?}", group.expect("missing group or hook"));
         assert!(group.contains(&format!("{url:?}")), "{group}");
     }

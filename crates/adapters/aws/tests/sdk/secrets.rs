@@ -30,8 +30,10 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
     let session = Session::new(account.config());
     let (balancer, target) = target_of(&session, &[&group], "h1", service.address);
     let secrets = session.secrets();
-    let reads =
-        join_all(all.iter().map(async |secret| secrets.read(secret).await.expect("read should wait for the rate limit")));
+    let reads = join_all(
+        all.iter()
+            .map(async |secret| secrets.read(secret).await.expect("read should wait for the rate limit")),
+    );
     let health = async {
         wait_for("the burst to be used up", async || account.calls(READ).await >= 26).await;
         balancer.health(&target).await.expect("health query should use a separate rate limit");

@@ -324,7 +324,9 @@ async fn prepare_reports_progress_and_keeps_downloading() {
 async fn full_disk_is_detected_before_unpacking() {
     let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() });
     let source = fixture.origin.put(packed(&fixture.release()));
-    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else { panic!("expected a full disk") };
+    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else {
+        panic!("expected a full disk")
+    };
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(Chain(&fault).to_string().contains("of free space, "), "{}", Chain(&fault));
     assert_eq!(fixture.unfinished(), [""; 0]);

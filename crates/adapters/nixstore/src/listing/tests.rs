@@ -19,7 +19,10 @@ fn location(text: &str) -> Location {
 fn programs_are_parsed_from_bin_listing() {
     let read = |json: &str| parse_node(&serde_json::from_str(json).unwrap());
     let expected = |serve, migrate| Ok(Node::Directory { serve, migrate, contract: false, switch: false });
-    assert_eq!(read(&directory(&format!("\"serve\":{EXECUTABLE},\"migrate\":{EXECUTABLE}"))), expected(true, true));
+    assert_eq!(
+        read(&directory(&format!("\"serve\":{EXECUTABLE},\"migrate\":{EXECUTABLE}"))),
+        expected(true, true)
+    );
     assert_eq!(read(&directory(&format!("\"serve\":{EXECUTABLE}"))), expected(true, false));
     let link = r#""serve":{"type":"symlink","target":"../libexec/x"}"#;
     assert_eq!(read(&directory(link)), expected(true, false));
@@ -52,7 +55,10 @@ fn node_at_looks_up_nested_paths() {
 #[test]
 fn links_are_followed_only_within_store() {
     let other = HASH.replace('m', "n");
-    assert_eq!(location(&format!("/nix/store/{other}-x/bin")).to_string(), format!("/nix/store/{other}-x/bin"));
+    assert_eq!(
+        location(&format!("/nix/store/{other}-x/bin")).to_string(),
+        format!("/nix/store/{other}-x/bin")
+    );
     assert_eq!(location(&format!("../{other}-x")).to_string(), format!("/nix/store/{other}-x"));
     assert_eq!(location("usr/bin").to_string(), format!("/nix/store/{HASH}-web/usr/bin"));
     for outside in ["/usr/bin", "..", "../..", "/nix/store/short"] {

@@ -63,8 +63,10 @@ async fn only_reported_modification_counts_as_damage() {
         ("kill -9 $$".into(), FaultKind::Transient),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let (store, release) =
-            store(folder.path(), &format!("[ ! -e {}/later ] || {{ {verify_script}; }}", folder.path().display()));
+        let (store, release) = store(
+            folder.path(),
+            &format!("[ ! -e {}/later ] || {{ {verify_script}; }}", folder.path().display()),
+        );
         store.stage(&release, &Progress::ignored()).await.expect("stage");
         fs::write(folder.path().join("later"), "").unwrap();
         let fault = store.verify(&release.id).await.expect_err(&verify_script);

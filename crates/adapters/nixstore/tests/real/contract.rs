@@ -7,7 +7,7 @@ use nixstore::Store;
 use ports::store::contract::{self, Fixture};
 
 use crate::{
-    test_nix::{self, TestNix, Recipe},
+    test_nix::{self, Recipe, TestNix},
     world::{self, KEEP},
 };
 

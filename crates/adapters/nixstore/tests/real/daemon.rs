@@ -13,8 +13,8 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
     caches::{self, Behaviour},
-    test_nix::{self, TestNix, Recipe},
     staging::{publish_related, resolve_and_stage},
+    test_nix::{self, Recipe, TestNix},
     world,
 };
 
@@ -125,7 +125,8 @@ async fn repair_requires_trusted_user() {
     let path = nix.offer(&Recipe::default());
     let release = resolve_and_stage(&store, &path).await;
     nix.tamper(&path);
-    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("staging a damaged path should fail");
+    let fault =
+        store.stage(&release, &Progress::ignored()).await.expect_err("staging a damaged path should fail");
     let text = Chain(&fault).to_string();
     assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
     assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");

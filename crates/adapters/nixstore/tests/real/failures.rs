@@ -12,19 +12,27 @@ use ports::{
 
 use crate::{
     caches::{self, Behaviour},
-    test_nix::{self, TestNix, Recipe},
+    test_nix::{self, Recipe, TestNix},
     world,
 };
 
 fn release(path: &str) -> Release {
-    let id = path.rsplit('/').next().expect("store path should be valid").parse().expect("store path should be valid");
+    let id = path
+        .rsplit('/')
+        .next()
+        .expect("store path should be valid")
+        .parse()
+        .expect("store path should be valid");
     Release { id, source: path.to_owned(), migrates: false, schema: None, definition: None, secrets: None }
 }
 
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.
 async fn stage_error(store: &Store, path: &str) -> (FaultKind, String) {
     let fault = store.stage(&release(path), &Progress::ignored()).await.expect_err("staging should fail");
-    assert!(store.staged().await.expect("list staged releases").is_empty(), "a failed attempt counts as staged");
+    assert!(
+        store.staged().await.expect("list staged releases").is_empty(),
+        "a failed attempt counts as staged"
+    );
     (fault.kind, Chain(&fault).to_string())
 }
 

@@ -15,7 +15,7 @@ use ports::{
 
 use crate::{
     daemon::through_daemon,
-    test_nix::{TestNix, Recipe, text},
+    test_nix::{Recipe, TestNix, text},
     world,
 };
 
@@ -99,10 +99,8 @@ async fn daemon_import_requires_trusted_user_or_folder() {
         let (closure, parcel) = packed(&nix, &nix.build(&Recipe::default()), Some("cache-1")).await;
         let folder = format!("file://{}", text(&nix.path("state/nix/cache/incoming")));
         let listed = if trusts_folder { &folder } else { "" };
-        let conf = format!(
-            "substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n",
-            nix.key
-        );
+        let conf =
+            format!("substituters =\ntrusted-substituters = {listed}\ntrusted-public-keys = {}\n", nix.key);
         fs::write(nix.path("etc/nix.conf"), conf).unwrap();
         let (_daemon, options) = through_daemon(&nix, users);
         let store =

@@ -7,7 +7,7 @@ use ports::ReleaseStore as _;
 
 use crate::{
     caches::{self, Behaviour},
-    test_nix::{self, TestNix, Recipe},
+    test_nix::{self, Recipe, TestNix},
     world,
 };
 

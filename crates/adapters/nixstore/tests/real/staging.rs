@@ -14,7 +14,7 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
     caches::{self, Behaviour},
-    test_nix::{TestNix, Recipe},
+    test_nix::{Recipe, TestNix},
     world,
 };
 
@@ -87,7 +87,8 @@ async fn damaged_dependency_is_repaired_by_staging() {
     store.verify(&release.id).await.expect("verify");
     // Force-delete the release.
     nix.run("nix-store", &["--delete", "--ignore-liveness", &one]);
-    let text = Chain(&store.verify(&release.id).await.expect_err("deleted release should fail verification")).to_string();
+    let text = Chain(&store.verify(&release.id).await.expect_err("deleted release should fail verification"))
+        .to_string();
     assert!(text.contains("missing from the Nix store"), "{text}");
     assert_eq!(store.staged().await.unwrap(), BTreeSet::new());
     store.stage(&release, &Progress::ignored()).await.expect("restaging should succeed");

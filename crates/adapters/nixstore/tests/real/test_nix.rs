@@ -67,7 +67,10 @@ impl Drop for TestNix {
 
 impl TestNix {
     pub(crate) fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("deployinator-nix-").tempdir().expect("create a temporary directory");
+        let dir = tempfile::Builder::new()
+            .prefix("deployinator-nix-")
+            .tempdir()
+            .expect("create a temporary directory");
         for relative in ["nix/store", "home", "etc", "cache"] {
             fs::create_dir_all(dir.path().join(relative)).expect("create the directory");
         }

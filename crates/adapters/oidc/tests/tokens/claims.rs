@@ -5,9 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::json;
 
 use crate::fixture::{
-    AUDIENCE, NOW,
+    AUDIENCE, Fixture, NOW,
     Signer::{Ec, Rsa},
-    Fixture, changed, assert_rejected,
+    assert_rejected, changed,
 };
 
 #[tokio::test]
@@ -69,7 +69,10 @@ async fn invalid_claims_are_rejected_with_reason() {
         (json!({ "nbf": "soon" }), "`nbf`"),
         (json!({ "more": "x".repeat(16 * 1024) }), "longer than 16 KiB"),
     ] {
-        assert_rejected(fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await, expected);
+        assert_rejected(
+            fixture.verify(&Ec.token(&changed(fixture.claims(NOW), &change)), NOW).await,
+            expected,
+        );
     }
 }
 

@@ -5,7 +5,7 @@ use std::{cell::RefCell, env, sync::Arc, time::Duration};
 use oidc::{Verifier, github_token};
 use tokio_rustls::rustls::{ServerConfig, pki_types::PrivateKeyDer};
 
-use crate::fixture::{NOW, Signer::Ec, Fixture, assert_rejected};
+use crate::fixture::{Fixture, NOW, Signer::Ec, assert_rejected};
 
 const URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const SECRET: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
@@ -25,7 +25,11 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         let mut fixture = Fixture::new().await;
         fixture.verifier = Verifier::new(vec![env::var("ISSUER").unwrap()]);
         let verdict = fixture.verify(&env::var("TOKEN").unwrap(), NOW).await;
-        return if expected.is_empty() { drop(verdict.unwrap()) } else { assert_rejected(verdict, &expected) };
+        return if expected.is_empty() {
+            drop(verdict.unwrap())
+        } else {
+            assert_rejected(verdict, &expected)
+        };
     }
     let [good, other] =
         ["127.0.0.1", "other"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
@@ -48,7 +52,8 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         std::fs::write(&file, roots).unwrap();
         let token = Ec.token(&fixture.claims(NOW));
         let roots = file.path().to_str().unwrap();
-        let variables = [(CASE, expected), ("ISSUER", &fixture.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
+        let variables =
+            [(CASE, expected), ("ISSUER", &fixture.url), ("TOKEN", &token), ("SSL_CERT_FILE", roots)];
         rerun("https_needs", &variables).await;
     }
 }
@@ -56,7 +61,10 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
 #[tokio::test]
 async fn token_request_errors_name_the_cause() {
     if let Ok(expected) = env::var(CASE) {
-        return assert_rejected(github_token("a:b", |cause, _| panic!("retried after {cause}")).await, &expected);
+        return assert_rejected(
+            github_token("a:b", |cause, _| panic!("retried after {cause}")).await,
+            &expected,
+        );
     }
     let fixture = Fixture::new().await;
     fixture.set_response("/denied?audience=a%3Ab", "401 Unauthorized", "eyJ");
@@ -68,8 +76,11 @@ async fn token_request_errors_name_the_cause() {
         ("/denied", "eyJ", "answered 401"),
         ("/empty?v=2", "eyJ", "contains no token"),
     ] {
-        rerun("token_request_errors", &[(CASE, expected), (URL, &format!("{}{path}", fixture.url)), (SECRET, secret)])
-            .await;
+        rerun(
+            "token_request_errors",
+            &[(CASE, expected), (URL, &format!("{}{path}", fixture.url)), (SECRET, secret)],
+        )
+        .await;
     }
 }
 

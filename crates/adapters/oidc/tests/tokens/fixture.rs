@@ -130,7 +130,11 @@ impl Fixture {
 
     pub(crate) fn set_response(&self, path: &str, head: &str, body: impl AsRef<[u8]>) {
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.as_ref().len());
-        self.site.lock().unwrap().responses.insert(path.to_owned(), [head.as_bytes(), body.as_ref()].concat());
+        self.site
+            .lock()
+            .unwrap()
+            .responses
+            .insert(path.to_owned(), [head.as_bytes(), body.as_ref()].concat());
     }
 
     pub(crate) fn publish(&self, keys: &[Value]) {

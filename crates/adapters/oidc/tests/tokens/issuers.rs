@@ -7,9 +7,9 @@ use serde_json::json;
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::fixture::{
-    DISCOVERY, NOW,
+    DISCOVERY, Fixture, NOW,
     Signer::{Ec, Rsa},
-    Fixture, changed, encode, assert_rejected,
+    assert_rejected, changed, encode,
 };
 
 #[tokio::test]
@@ -38,8 +38,9 @@ async fn shared_fetch_survives_first_caller_cancelling() {
         _ = fixture.verify_at(0, Ec) => panic!("the issuer has not run yet"),
         () = async {} => (),
     }
-    let calls: JoinSet<_> =
-        std::iter::repeat_n(fixture.clone(), 20).map(|fixture| async move { fixture.verify_at(0, Ec).await }).collect();
+    let calls: JoinSet<_> = std::iter::repeat_n(fixture.clone(), 20)
+        .map(|fixture| async move { fixture.verify_at(0, Ec).await })
+        .collect();
     assert!(calls.join_all().await.iter().all(Result::is_ok));
     assert_eq!(fixture.requests(), 2);
 }

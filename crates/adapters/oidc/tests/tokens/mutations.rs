@@ -5,9 +5,8 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
 use crate::fixture::{
-    AUDIENCE, NOW,
+    AUDIENCE, Fixture, NOW,
     Signer::{Ec, Rsa},
-    Fixture,
 };
 
 const SEED: u64 = 7519;
@@ -53,10 +52,15 @@ async fn mutated_claims_are_accepted_only_if_valid() {
     let fixture = Fixture::new().await;
     let mut accepted = 0;
     for bytes in variants(&fixture.claims(NOW).to_string()).take(4000) {
-        let Ok(found) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else { continue };
+        let Ok(found) = fixture.verify(&Ec.sign(Ec.header().to_string(), &bytes), NOW).await else {
+            continue;
+        };
         accepted += 1;
         let claims: Value = serde_json::from_slice(&bytes).unwrap();
-        assert!(claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == found.id, "{claims}");
+        assert!(
+            claims["iss"] == fixture.url && claims["aud"] == AUDIENCE && claims["jti"] == found.id,
+            "{claims}"
+        );
         let [issued, ends] = ["iat", "exp"].map(|name| claims[name].as_f64().unwrap() as u64);
         assert!(issued <= NOW + 300 && ends > NOW && ends - issued <= 86_400, "{claims}");
     }

@@ -25,7 +25,10 @@ async fn health() -> Health {
     let address = listener.local_addr().expect("get the local address");
     let serving = Server::builder().add_service(service);
     let task = tokio::spawn(async move {
-        serving.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("server should keep running");
+        serving
+            .serve_with_incoming(TcpListenerStream::new(listener))
+            .await
+            .expect("server should keep running");
     });
     Health { address, reporter, task }
 }
@@ -68,7 +71,10 @@ async fn missing_health_service_is_reported() {
     let address = listener.local_addr().expect("get the local address");
     let task = tokio::spawn(async move {
         let empty = Server::builder().add_optional_service(None::<NoService>);
-        empty.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("server should keep running");
+        empty
+            .serve_with_incoming(TcpListenerStream::new(listener))
+            .await
+            .expect("server should keep running");
     });
     let refused = Err("gRPC health: the server does not offer grpc.health.v1.Health".to_owned());
     let probed = probe(&grpc(None, TEST_TIMEOUT), address).await;

@@ -102,7 +102,10 @@ async fn ca_with_self_signed_keys_certifies_only_people() {
     let key = fixture.credentials("h1").own_key().unwrap();
     let ann = issue(&fixture.ca, Kind::Person, "ann", fixture.dir.path());
     assert!(fixture.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
-    assert_eq!(fixture.call(ann.clone().trusting(vec![key]), "h1").await, Ok(Identity::Certified(ann.name())));
+    assert_eq!(
+        fixture.call(ann.clone().trusting(vec![key]), "h1").await,
+        Ok(Identity::Certified(ann.name()))
+    );
     let h2 = issue(&fixture.ca, Kind::Host, "h2", fixture.dir.path()).trusting(vec![key]);
     assert!(fixture.call(h2, "h1").await.unwrap_err().contains("not of a person"));
 }

@@ -300,9 +300,11 @@ mod tests {
         let later = write(&About { revision: Revision(9), ..about }, &later).unwrap();
         let later = String::from_utf8(later).unwrap();
         let [old_lines, new_lines] = [GOLDEN_V2, &later].map(|file| file.lines().collect::<Vec<_>>());
-        for mixed in
-            [[old_lines[0], new_lines[1], new_lines[2]], [old_lines[0], new_lines[1], old_lines[2]], [new_lines[0], new_lines[1], old_lines[2]]]
-        {
+        for mixed in [
+            [old_lines[0], new_lines[1], new_lines[2]],
+            [old_lines[0], new_lines[1], old_lines[2]],
+            [new_lines[0], new_lines[1], old_lines[2]],
+        ] {
             assert_rejected((mixed.join("\n") + "\n").as_bytes(), "it is corrupt");
         }
     }

@@ -77,7 +77,9 @@ mod tests {
     fn warns(base: &str, more: &str, expected: &str) -> bool {
         let common = "agent.host = 'h1'\ncluster.name = 'c'\nstore.kind = 'directory'\nservice.web.port = 80";
         let files = [common, base, more].map(|text| ("file".to_owned(), text.to_owned()));
-        warnings(&config::parse("files", &files).unwrap(), true).iter().any(|warning| warning.contains(expected))
+        warnings(&config::parse("files", &files).unwrap(), true)
+            .iter()
+            .any(|warning| warning.contains(expected))
     }
 
     #[test]

@@ -83,7 +83,11 @@ async fn failover_resumes_logs_without_duplicates() {
     assert_eq!(shown, ["h1", "h2", "h1 2 15", "h1 2 20", "lost", "h1", "h1 2 25", "h2 2 5"]);
     let received = &second.script().read[0];
     assert_eq!((received.tail_lines, received.follow), (10, true));
-    assert_eq!(received.after, [place("h1", 2, 20), place("h2", 1, u64::MAX)], "hosts without lines should resume too");
+    assert_eq!(
+        received.after,
+        [place("h1", 2, 20), place("h2", 1, u64::MAX)],
+        "hosts without lines should resume too"
+    );
 }
 
 #[tokio::test]

@@ -139,7 +139,8 @@ async fn failed_watch_lists_every_attempt() {
 async fn event_stream_ends_without_follow_or_on_refusal() {
     let steps = vec![StreamStep::Send(EventItem::Event(event(3)))];
     let rejection = StreamStep::Fail(Some(refusal::refused(&Refusal::NoRollout)));
-    let agent = FakeAgent::start(Script { events: [steps, vec![rejection]].into(), ..Script::default() }).await;
+    let agent =
+        FakeAgent::start(Script { events: [steps, vec![rejection]].into(), ..Script::default() }).await;
     let client = client(&[agent.address()]);
     let mut events = client.events(None, None, false);
     assert!(matches!(events.next().await.unwrap(), Some(Step::Item(EventItem::Event(_)))));
@@ -177,7 +178,10 @@ async fn watch_fails_over_to_agent_with_quorum() {
 #[tokio::test]
 async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     let without_quorum = || vec![send_status(true), StreamStep::KeepOpen];
-    let script = Script { watches: [without_quorum(), without_quorum(), without_quorum()].into(), ..Script::default() };
+    let script = Script {
+        watches: [without_quorum(), without_quorum(), without_quorum()].into(),
+        ..Script::default()
+    };
     let agent = FakeAgent::start(script).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let began = Instant::now();

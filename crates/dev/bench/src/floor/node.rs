@@ -84,7 +84,8 @@ async fn open(options: &Options) -> Result<Node<NoopMachine>> {
     let members: BTreeMap<NodeId, SocketAddr> = members.collect::<Result<_>>()?;
     let name: NodeId = options.name.parse().context("parse --name")?;
     let address = *members.get(&name).context("--members does not list this node")?;
-    let node = raft::Options::new(name, "floor".parse().context("parse the cluster name")?, options.dir.clone());
+    let node =
+        raft::Options::new(name, "floor".parse().context("parse the cluster name")?, options.dir.clone());
     let node = Node::<NoopMachine>::open(node).await?;
     let incoming = TcpIncoming::bind(address).context("listen")?.with_nodelay(Some(true));
     tokio::spawn(Server::builder().add_service(node.peer_service()).serve_with_incoming(incoming));

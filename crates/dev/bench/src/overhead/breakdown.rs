@@ -95,7 +95,8 @@ impl Breakdown {
         );
         let all_times = hosts.into_keys().map(|host| {
             let host_times = host_times(rolled, host, marks, target_changes);
-            host_times.with_context(|| format!("the timeline of {host} in rollout {} is not complete", rolled.id))
+            host_times
+                .with_context(|| format!("the timeline of {host} in rollout {} is not complete", rolled.id))
         });
         let mut all_times = all_times.collect::<Result<Vec<HostTimes>>>()?;
         all_times.sort_by_key(|host| host.left);
@@ -118,7 +119,12 @@ impl Breakdown {
 }
 
 /// The timestamps of one host, or `None` if any is missing.
-fn host_times(rolled: &CompletedRollout, host: &str, marks: &[Mark], target_changes: &[Change]) -> Option<HostTimes> {
+fn host_times(
+    rolled: &CompletedRollout,
+    host: &str,
+    marks: &[Mark],
+    target_changes: &[Change],
+) -> Option<HostTimes> {
     let time_of = |moment| {
         let is_match = |mark: &&Mark| mark.host == host && mark.moment == moment && mark.at >= rolled.pushed;
         marks.iter().find(is_match).map(|mark| mark.at)
@@ -159,7 +165,12 @@ fn ideal(service_time: &[Duration], slots: usize) -> Duration {
     free.into_iter().max().unwrap_or_default()
 }
 
-fn gaps(rolled: &CompletedRollout, all_times: &[HostTimes], slots: usize, soak: Duration) -> Vec<(Gap, Duration)> {
+fn gaps(
+    rolled: &CompletedRollout,
+    all_times: &[HostTimes],
+    slots: usize,
+    soak: Duration,
+) -> Vec<(Gap, Duration)> {
     let soaked = |host: &HostTimes| host.in_service + soak;
     let mut gaps = Vec::new();
     for (number, host) in all_times.iter().enumerate() {

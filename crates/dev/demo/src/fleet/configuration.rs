@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use super::{AGENT_PORT, SERVICE, SERVICE_PORT, FleetOptions};
+use super::{AGENT_PORT, FleetOptions, SERVICE, SERVICE_PORT};
 use crate::{
     cloud::{Account, TAG},
     trust::PERSON,

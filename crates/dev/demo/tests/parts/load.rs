@@ -111,7 +111,11 @@ async fn graceful_rollout_fails_no_requests() {
     assert!(totals.uploads > 0, "{totals:?}");
     assert_eq!(totals.connections, 14, "clients keep their connections during a rollout");
     let counters = fleet.server.counters("web");
-    assert_eq!((counters.requests, counters.failed()), (totals.requests, 0), "client and balancer counts should match");
+    assert_eq!(
+        (counters.requests, counters.failed()),
+        (totals.requests, 0),
+        "client and balancer counts should match"
+    );
     assert_eq!((counters.in_service_min, counters.in_service), (2, 3));
     fleet.server.shutdown().await;
 }

@@ -66,7 +66,10 @@ fn terminate(child: &Child) {
 }
 
 async fn run_to_exit(command: &mut Command) -> Output {
-    tokio::time::timeout(Duration::from_secs(30), command.output()).await.expect("process should exit").unwrap()
+    tokio::time::timeout(Duration::from_secs(30), command.output())
+        .await
+        .expect("process should exit")
+        .unwrap()
 }
 
 #[tokio::test]
@@ -95,7 +98,8 @@ async fn shutdown_aborts_requests_after_grace_period() {
     let (mut child, address) = serve(&mut command()).await;
     let slow = start_get(address, "/slow?ms=600000").await;
     terminate(&child);
-    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
+    let ended =
+        tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
     assert_eq!(ended.unwrap().code(), Some(0));
     assert!(text(slow).await.is_err(), "an aborted response looked complete");
 }
@@ -123,7 +127,8 @@ async fn sigterm_during_startup_exits_immediately() {
     })
     .await;
     terminate(&child);
-    let ended = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
+    let ended =
+        tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit");
     assert_eq!(ended.unwrap().code(), Some(0));
 }
 
@@ -190,7 +195,10 @@ async fn fork_flag_daemonizes_with_grandchildren() {
     let mut command = command();
     command.env("DEPLOYINATOR_HOST", &host).env("PATH", std::env::var_os("PATH").unwrap());
     let mut child = command.args(["--fork", "--grandchildren", "2"]).spawn().unwrap();
-    let status = tokio::time::timeout(Duration::from_secs(30), child.wait()).await.expect("process should exit").unwrap();
+    let status = tokio::time::timeout(Duration::from_secs(30), child.wait())
+        .await
+        .expect("process should exit")
+        .unwrap();
     assert_eq!(status.code(), Some(0));
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).await.unwrap();
@@ -218,7 +226,10 @@ async fn service_floods_stdout_and_reports_readiness() {
     for wanted in ["STATUS=warming up", "READY=1\nSTATUS="] {
         let mut bytes = [0; 100];
         let received = tokio::time::timeout(Duration::from_secs(30), socket.recv(&mut bytes)).await;
-        assert_eq!(std::str::from_utf8(&bytes[..received.expect("missing notification").unwrap()]).unwrap(), wanted);
+        assert_eq!(
+            std::str::from_utf8(&bytes[..received.expect("missing notification").unwrap()]).unwrap(),
+            wanted
+        );
     }
     let read = tokio::time::timeout(Duration::from_secs(30), reading).await;
     drop(read.expect("output is incomplete").unwrap());

@@ -105,7 +105,8 @@ impl Reply {
 
     /// A response whose body is shorter than its declared length.
     pub(crate) fn into_truncated_response(self) -> Response<ResponseBody> {
-        let body = TruncatedBody { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
+        let body =
+            TruncatedBody { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
         self.with(body.boxed_unsync())
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use hyper::StatusCode;
 
 use super::{Call, Service, answer, signature};
-use crate::{keys::Key, api_error::ApiError, shared::Shared};
+use crate::{api_error::ApiError, keys::Key, shared::Shared};
 
 #[derive(Debug)]
 pub(crate) struct Caller {
@@ -59,7 +59,14 @@ impl Caller {
             owner if owner.role.is_some() => State::Role,
             _ => State::Known,
         };
-        Self { name: known.caller.clone(), arn: known.arn(), state, key: Some(known.clone()), region, server_region }
+        Self {
+            name: known.caller.clone(),
+            arn: known.arn(),
+            state,
+            key: Some(known.clone()),
+            region,
+            server_region,
+        }
     }
 
     /// Whether role permissions apply to the caller.

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Call, Reply, no_such_action, secrets::reply};
-use crate::{cloud::Cloud, api_error::ApiError};
+use crate::{api_error::ApiError, cloud::Cloud};
 
 const CONTENT_TYPE: &str = "application/x-amz-json-1.0";
 

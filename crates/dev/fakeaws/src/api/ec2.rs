@@ -2,9 +2,9 @@
 
 use super::{Call, Reply, no_such_action};
 use crate::{
+    api_error::ApiError,
     cloud::{Cloud, Instance, Now, is_instance_id, malformed, unknown_instances},
     query::Params,
-    api_error::ApiError,
     time,
     wire::NewInstance,
     xml::Xml,
@@ -39,7 +39,8 @@ fn describe_instances(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply,
         return Err(ApiError::with_status(hyper::StatusCode::PRECONDITION_FAILED, "DryRunOperation", text));
     }
     // Filters come after pages, so that a page can be short or empty and yet not be the last one.
-    let found = page.into_iter().filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
+    let found =
+        page.into_iter().filter(|instance| filters.iter().all(|filter| filter.matches(instance, now)));
     Ok(Reply::ec2("DescribeInstances", |xml| {
         xml.list("reservationSet", "item", found, |xml, instance| reservation(xml, cloud, instance, now));
         xml.maybe("nextToken", next);
@@ -149,14 +150,18 @@ impl Filter {
             Field::StateName => vec![state.to_owned()],
             Field::StateCode => vec![code.to_string()],
             Field::Zone => vec![instance.zone.clone()],
-            Field::PrivateAddress => {
-                addresses.and_then(|actual| actual.private_ipv4).map(|ip| ip.to_string()).into_iter().collect()
-            }
+            Field::PrivateAddress => addresses
+                .and_then(|actual| actual.private_ipv4)
+                .map(|ip| ip.to_string())
+                .into_iter()
+                .collect(),
             Field::PublicAddress => {
                 addresses.and_then(|actual| actual.public_ipv4).map(|ip| ip.to_string()).into_iter().collect()
             }
         };
-        actual.iter().any(|actual| self.values.iter().any(|wanted| glob_matches(wanted.as_bytes(), actual.as_bytes())))
+        actual
+            .iter()
+            .any(|actual| self.values.iter().any(|wanted| glob_matches(wanted.as_bytes(), actual.as_bytes())))
     }
 }
 

@@ -8,9 +8,11 @@ use super::{
     no_such_action,
 };
 use crate::{
-    cloud::{Balancer, Cloud, Group, Listener, Now, TargetAttributes, Target, TargetState, no_balancer, no_group},
-    query::Params,
     api_error::ApiError,
+    cloud::{
+        Balancer, Cloud, Group, Listener, Now, Target, TargetAttributes, TargetState, no_balancer, no_group,
+    },
+    query::Params,
     shared::Shared,
 };
 
@@ -31,8 +33,11 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call, now: Now
         "RegisterTargets" => {
             let arn = params.require("TargetGroupArn")?;
             let targets = targets(params)?;
-            let attributes: Vec<TargetAttributes> = params.structures("Targets.member").iter().map(parse_attributes).collect();
-            if cloud.group(arn)?.options.outside && attributes.iter().any(|attributes| attributes.zone.is_none()) {
+            let attributes: Vec<TargetAttributes> =
+                params.structures("Targets.member").iter().map(parse_attributes).collect();
+            if cloud.group(arn)?.options.outside
+                && attributes.iter().any(|attributes| attributes.zone.is_none())
+            {
                 return Err(ApiError::validation("You must specify an Availability Zone for IP targets"));
             }
             shared.register(arn, &targets)?;
@@ -83,17 +88,29 @@ fn target_health(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiE
         requested.into_iter().map(|(id, port)| describe_by_id(cloud, group, id, port, now)).collect()
     };
     Ok(Reply::query(NAMESPACE, "DescribeTargetHealth", |xml| {
-        xml.list("TargetHealthDescriptions", "member", &described, |xml, described| views::health(xml, group, described));
+        xml.list("TargetHealthDescriptions", "member", &described, |xml, described| {
+            views::health(xml, group, described)
+        });
     }))
 }
 
-fn describe_by_id(cloud: &Cloud, group: &Group, id: String, port: Option<u16>, now: Now) -> TargetDescription {
+fn describe_by_id(
+    cloud: &Cloud,
+    group: &Group,
+    id: String,
+    port: Option<u16>,
+    now: Now,
+) -> TargetDescription {
     let port = port.unwrap_or(group.options.port);
     match group.target(&id, port, now) {
         Some(target) => describe(cloud, group, target, now),
-        None => {
-            TargetDescription { id, port, attributes: TargetAttributes::default(), state: TargetState::NotRegistered, is_shifted: false }
-        }
+        None => TargetDescription {
+            id,
+            port,
+            attributes: TargetAttributes::default(),
+            state: TargetState::NotRegistered,
+            is_shifted: false,
+        },
     }
 }
 

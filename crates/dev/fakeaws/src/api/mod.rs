@@ -31,9 +31,9 @@ use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, body::Incoming};
 use localbalancer::proxy::ResponseBody;
 
-pub(crate) use self::answer::{Reply, CloseConnection};
+pub(crate) use self::answer::{CloseConnection, Reply};
 use self::caller::Caller;
-use crate::{query::Params, api_error::ApiError, shared::Shared, wire::FaultKind};
+use crate::{api_error::ApiError, query::Params, shared::Shared, wire::FaultKind};
 
 const BODY_LIMIT_BYTES: usize = 1024 * 1024;
 

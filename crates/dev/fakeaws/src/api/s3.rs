@@ -5,7 +5,7 @@ use std::ops::Range;
 use hyper::{Method, StatusCode};
 
 use super::{Call, Reply, no_such_action};
-use crate::{cloud::Cloud, query::decode, api_error::ApiError, shared::Shared, time};
+use crate::{api_error::ApiError, cloud::Cloud, query::decode, shared::Shared, time};
 
 /// The name of a request's action.
 pub(super) fn action(method: &Method, path: &str) -> &'static str {

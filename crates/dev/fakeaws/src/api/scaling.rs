@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::{Call, Reply, elb_views::seconds_at_least_one, no_such_action};
 use crate::{
+    api_error::ApiError,
     cloud::{Cloud, HookAnswer},
     query::Params,
-    api_error::ApiError,
     shared::Shared,
 };
 

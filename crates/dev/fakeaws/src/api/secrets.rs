@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Call, Reply, Service, no_such_action};
-use crate::{cloud::Cloud, query::Params, api_error::ApiError};
+use crate::{api_error::ApiError, cloud::Cloud, query::Params};
 
 /// The service and the action of a `X-Amz-Target`.
 pub(super) fn action(target: &str) -> Option<(Service, String)> {

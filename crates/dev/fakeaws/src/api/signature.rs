@@ -12,9 +12,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Call, Service};
 use crate::{
+    api_error::ApiError,
     keys::Key,
     query::{Params, decode, pairs},
-    api_error::ApiError,
     time,
 };
 

@@ -12,7 +12,7 @@ use super::{
     no_such_action,
     signature::{Claim, SKEW},
 };
-use crate::{cloud::Cloud, keys::Key, api_error::ApiError, time};
+use crate::{api_error::ApiError, cloud::Cloud, keys::Key, time};
 
 pub(super) const NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 
@@ -108,7 +108,8 @@ fn check_time(date: &str, now: SystemTime) -> Result<(), ApiError> {
 
 fn check_scope(claim: &Claim, region: &str) -> Result<(), ApiError> {
     let mut scope = claim.credential.splitn(5, '/').skip(1);
-    let wrong_date = "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.";
+    let wrong_date =
+        "Date in Credential scope does not match YYYYMMDD from ISO-8601 version of date from HTTP.";
     for (expected, text) in [
         (&claim.date[..8], wrong_date),
         (region, "Credential should be scoped to a valid region."),

@@ -6,7 +6,8 @@ use std::{
 };
 
 use super::{
-    Cloud, Health, Member, Now, TargetAttributes, RegistrationId, Target, TargetState, instances::is_instance_id, targets::Failure,
+    Cloud, Health, Member, Now, RegistrationId, Target, TargetAttributes, TargetState,
+    instances::is_instance_id, targets::Failure,
 };
 use crate::{
     api_error::ApiError,
@@ -183,7 +184,9 @@ impl Cloud {
         let group = self.group_mut(arn)?;
         let port = group.options.port;
         group.leave_where(now, |target| {
-            targets.iter().any(|(id, port_override)| target.id == *id && target.port == port_override.unwrap_or(port))
+            targets
+                .iter()
+                .any(|(id, port_override)| target.id == *id && target.port == port_override.unwrap_or(port))
         });
         Ok(())
     }
@@ -254,7 +257,9 @@ impl Cloud {
     /// The next step of a registration's health checker.
     pub(crate) fn plan(&self, arn: &str, registration_id: RegistrationId, now: Now) -> Plan {
         let found = self.group(arn).ok();
-        let found = found.and_then(|g| g.targets.iter().find(|t| t.registration_id == registration_id).map(|target| (g, target)));
+        let found = found.and_then(|g| {
+            g.targets.iter().find(|t| t.registration_id == registration_id).map(|target| (g, target))
+        });
         let Some((group, target)) = found else { return Plan::End };
         let options = &group.options;
         match (self.state(group, target, now), self.address(target)) {
@@ -289,7 +294,10 @@ impl Cloud {
     ) -> bool {
         let Ok(group) = self.group_mut(arn) else { return false };
         let thresholds = (group.options.healthy_threshold, group.options.unhealthy_threshold);
-        let Some(target) = group.targets.iter_mut().find(|target| target.registration_id == registration_id) else { return false };
+        let Some(target) = group.targets.iter_mut().find(|target| target.registration_id == registration_id)
+        else {
+            return false;
+        };
         match outcome {
             Some(outcome) => target.checked(outcome, thresholds, now),
             None if target.health == Health::Unchecked => {

@@ -148,10 +148,14 @@ impl Cloud {
                 self.instances.retain(|instance| instance.id != id);
                 return Ok(());
             }
-            (Act::Terminate, DesiredState::Started | DesiredState::Stopped) => (DesiredState::Terminated, stopping),
+            (Act::Terminate, DesiredState::Started | DesiredState::Stopped) => {
+                (DesiredState::Terminated, stopping)
+            }
             (Act::Stop, DesiredState::Started) => (DesiredState::Stopped, stopping),
             (Act::Start, DesiredState::Stopped) => (DesiredState::Started, pending),
-            (Act::Terminate, DesiredState::Terminated) | (Act::Stop, DesiredState::Stopped) | (Act::Start, DesiredState::Started) => {
+            (Act::Terminate, DesiredState::Terminated)
+            | (Act::Stop, DesiredState::Stopped)
+            | (Act::Start, DesiredState::Started) => {
                 return Ok(());
             }
             (Act::Stop | Act::Start, DesiredState::Terminated) => {

@@ -25,7 +25,7 @@ pub(crate) use self::{
     instances::{Instance, is_instance_id, malformed, unknown_instances},
     objects::Objects,
     scaling::{HookAnswer, ScalingGroup},
-    targets::{Failure, Health, Member, TargetAttributes, RegistrationId, Target, TargetState},
+    targets::{Failure, Health, Member, RegistrationId, Target, TargetAttributes, TargetState},
 };
 use crate::wire::Settings;
 

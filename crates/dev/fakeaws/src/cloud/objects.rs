@@ -41,7 +41,9 @@ impl Objects {
     }
 
     pub(crate) fn get(&self, bucket: &str, key: &str) -> Result<&Object, ApiError> {
-        self.require(bucket)?.get(key).ok_or_else(|| missing("NoSuchKey", "The specified key does not exist."))
+        self.require(bucket)?
+            .get(key)
+            .ok_or_else(|| missing("NoSuchKey", "The specified key does not exist."))
     }
 }
 

@@ -132,7 +132,11 @@ impl Target {
 
     /// Resets the target, when it is registered again while draining or its checks restart.
     pub(crate) fn begin(&mut self, registration_id: RegistrationId, now: Now) {
-        *self = Self { registration_id, member: self.member, ..Self::new(&self.id, self.port, registration_id.0, now) };
+        *self = Self {
+            registration_id,
+            member: self.member,
+            ..Self::new(&self.id, self.port, registration_id.0, now)
+        };
     }
 
     pub(crate) fn is_gone(&self, now: Now) -> bool {

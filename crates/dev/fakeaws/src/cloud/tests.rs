@@ -109,7 +109,10 @@ fn reregistering_during_drain_restarts_checks() {
     let (mut cloud, group, id) = cloud();
     let target = [(id, Some(80))];
     let first = cloud.register(&group, &target, SECOND).unwrap()[0];
-    assert!(cloud.register(&group, &target, SECOND).unwrap().is_empty(), "the target should already be registered");
+    assert!(
+        cloud.register(&group, &target, SECOND).unwrap().is_empty(),
+        "the target should already be registered"
+    );
     let member = cloud.group(&group).unwrap().targets[0].member;
     cloud.deregister(&group, &target, 2 * SECOND).unwrap();
     let second = cloud.register(&group, &target, 3 * SECOND).unwrap()[0];

@@ -80,7 +80,11 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or there is no such instance.
-    pub async fn set_tags(&self, instance: &str, tags: &BTreeMap<String, String>) -> Result<(), ControlError> {
+    pub async fn set_tags(
+        &self,
+        instance: &str,
+        tags: &BTreeMap<String, String>,
+    ) -> Result<(), ControlError> {
         self.call(Method::PUT, &format!("/instances/{instance}/tags"), tags).await
     }
 
@@ -101,7 +105,10 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or there is no such group.
-    pub async fn lifecycle_states(&self, group: &str) -> Result<BTreeMap<String, LifecycleState>, ControlError> {
+    pub async fn lifecycle_states(
+        &self,
+        group: &str,
+    ) -> Result<BTreeMap<String, LifecycleState>, ControlError> {
         self.call(Method::GET, &format!("/scaling/{group}"), &()).await
     }
 
@@ -133,7 +140,11 @@ impl Control {
     ///
     /// # Errors
     /// When the call fails, or the address cannot be listened on.
-    pub async fn open_metadata(&self, instance: &str, address: SocketAddr) -> Result<SocketAddr, ControlError> {
+    pub async fn open_metadata(
+        &self,
+        instance: &str,
+        address: SocketAddr,
+    ) -> Result<SocketAddr, ControlError> {
         let path = format!("/instances/{instance}/metadata");
         let Listening { address } = self.call(Method::POST, &path, &Listening { address }).await?;
         Ok(address)

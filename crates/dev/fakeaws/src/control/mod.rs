@@ -41,11 +41,11 @@ use hyper::{Method, Request, Response, StatusCode, body::Incoming};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    api_error::ApiError,
     cloud::Cloud,
     keys::Owner,
     plane::millis,
     query::decode,
-    api_error::ApiError,
     server::{listen, listen_for_metadata},
     shared::Shared,
     wire::{

@@ -1,9 +1,9 @@
 //! The data plane: in-flight requests, their outcomes, and the history of target states.
 
-pub(crate) mod nlb;
 pub(crate) mod forward;
 pub(crate) mod health;
 mod idle;
+pub(crate) mod nlb;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fakeaws::{Act, Fault, FaultKind, NewInstance, Settings};
 
-use crate::fixture::{IDENTITY, Fixture, request, wait_for};
+use crate::fixture::{Fixture, IDENTITY, request, wait_for};
 
 fn tagged(ip: [u8; 4], key: &str, value: &str) -> NewInstance {
     let tags = [(key.to_owned(), value.to_owned())].into();

@@ -84,7 +84,8 @@ async fn write_applies_unless_the_request_is_dropped() {
         );
         let answer = fixture.query(&form).await;
         assert!(answer.is_err(), "{kind:?}: {answer:?}");
-        let is_registered = fixture.control.targets("web").await.unwrap().iter().any(|target| target.port == port);
+        let is_registered =
+            fixture.control.targets("web").await.unwrap().iter().any(|target| target.port == port);
         assert_eq!(is_registered, applied, "{kind:?}");
     }
 }

@@ -162,7 +162,13 @@ impl Fixture {
     }
 
     /// Registers or deregisters a target.
-    pub(crate) async fn change(&self, action: &str, group: &GroupView, id: &str, port: Option<u16>) -> RawResponse {
+    pub(crate) async fn change(
+        &self,
+        action: &str,
+        group: &GroupView,
+        id: &str,
+        port: Option<u16>,
+    ) -> RawResponse {
         let port = port.map(|port| format!("&Targets.member.1.Port={port}")).unwrap_or_default();
         let form = format!("Action={action}&TargetGroupArn={}&Targets.member.1.Id={id}{port}", group.arn);
         self.elb(&form).await

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use fakeaws::{AccessKey, Credentials, Fault, FaultKind, NewInstance, NewKey};
 use hyper::Request;
 
-use crate::fixture::{RawResponse, Fixture, request};
+use crate::fixture::{Fixture, RawResponse, request};
 
 const REGION: &str = "eu-central-1";
 const MISMATCH: (u16, &str) = (403, "SignatureDoesNotMatch");
@@ -88,8 +88,9 @@ async fn role_id_changes_only_when_recreated() {
     let fixture = Fixture::new().await;
     let (first, one) = launch(&fixture).await;
     let (_, two) = launch(&fixture).await;
-    let role =
-        async |key: &AccessKey| identity(&fixture.identity(key).await).1.split_once(':').unwrap().0.to_owned();
+    let role = async |key: &AccessKey| {
+        identity(&fixture.identity(key).await).1.split_once(':').unwrap().0.to_owned()
+    };
     let before = role(&one).await;
     assert_eq!(role(&two).await, before);
     fixture.control.remake_role("host").await.unwrap();

@@ -3,11 +3,11 @@
 mod apis;
 mod example;
 mod faults;
+mod fixture;
 mod identity;
 mod metadata;
 mod objects;
 mod plane;
 mod process;
 mod scaling;
-mod fixture;
 mod targets;

@@ -2,7 +2,7 @@
 
 use fakeaws::{InstanceView, NewInstance};
 
-use crate::fixture::{RawResponse, Fixture, request};
+use crate::fixture::{Fixture, RawResponse, request};
 
 const TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
 const TOKEN: &str = "x-aws-ec2-metadata-token";
@@ -119,7 +119,10 @@ async fn metadata_reports_identity_and_placement() {
     let prefix = format!("/{}", two.id);
     let valid_token = token(&url, &prefix).await;
     assert_eq!(get(&url, &valid_token, &format!("{prefix}/latest/meta-data/ipv6")).await.status, 404);
-    assert_eq!(get(&url, &valid_token, &format!("{prefix}/latest/meta-data/tags/instance")).await.status, 404);
+    assert_eq!(
+        get(&url, &valid_token, &format!("{prefix}/latest/meta-data/tags/instance")).await.status,
+        404
+    );
 }
 
 #[tokio::test]
@@ -143,7 +146,8 @@ async fn user_data_is_served_in_every_api_version() {
     let valid_token = token(&url, &prefix).await;
     assert_eq!(get(&url, &valid_token, &format!("{prefix}/latest/user-data")).await.status, 404);
     let optional = NewInstance { tokens_optional: true, ..NewInstance::default() };
-    let path = format!("/{}/latest/meta-data/instance-id", fixture.control.launch(&optional).await.unwrap().id);
+    let path =
+        format!("/{}/latest/meta-data/instance-id", fixture.control.launch(&optional).await.unwrap().id);
     assert_eq!(request(&url, "GET", &path, &[], String::new()).await.unwrap().status, 200);
     assert_eq!(get(&url, "x", &path).await.status, 401, "an invalid token is still rejected");
     let long = NewInstance { user_data: Some(vec![b'#'; 16_385]), ..NewInstance::default() };

@@ -9,7 +9,7 @@ use hyper::Request;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use crate::fixture::{Service, Fixture, get, request, wait_for};
+use crate::fixture::{Fixture, Service, get, request, wait_for};
 
 fn quick() -> GroupOptions {
     GroupOptions {

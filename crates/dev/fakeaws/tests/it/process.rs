@@ -35,5 +35,8 @@ async fn invalid_settings_fail_with_an_error_message() {
         .await
         .unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && stderr.contains("read --settings: unknown field `regions`"), "{stderr}");
+    assert!(
+        !output.status.success() && stderr.contains("read --settings: unknown field `regions`"),
+        "{stderr}"
+    );
 }

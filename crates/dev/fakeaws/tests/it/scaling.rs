@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fakeaws::{NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
 
-use crate::fixture::{IDENTITY, Fixture, request, wait_for};
+use crate::fixture::{Fixture, IDENTITY, request, wait_for};
 
 #[tokio::test]
 async fn completing_the_hook_terminates_the_instance() {
@@ -18,7 +18,10 @@ async fn completing_the_hook_terminates_the_instance() {
     fixture.control.put_scaling_group("web", &options).await.unwrap();
 
     let call = async |form: &str| {
-        fixture.query(&format!("Version=2011-01-01&{form}")).await.expect("missing response from Auto Scaling")
+        fixture
+            .query(&format!("Version=2011-01-01&{form}"))
+            .await
+            .expect("missing response from Auto Scaling")
     };
     let hooks = call("Action=DescribeLifecycleHooks&AutoScalingGroupName=web").await;
     for (element, text) in [

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use fakeaws::{Act, GroupOptions, NewBalancer, NewInstance, NewListener, Settings, TargetType};
 
-use crate::fixture::{Service, Fixture, wait_for};
+use crate::fixture::{Fixture, Service, wait_for};
 
 const DESCRIBE_HEALTH: &str = "Action=DescribeTargetHealth";
 
@@ -48,7 +48,10 @@ async fn target_starts_initial_and_drains_for_the_full_delay() {
     let listed = async || fixture.elb(&format!("{DESCRIBE_HEALTH}&TargetGroupArn={}", group.arn)).await;
     assert_eq!(listed().await.texts("State"), ["draining"], "a draining target is listed");
     fixture.wait_for_state(&group, &id, port, "unused").await;
-    assert!(deregistered.elapsed() >= Duration::from_secs(1), "target removed before the deregistration delay elapsed");
+    assert!(
+        deregistered.elapsed() >= Duration::from_secs(1),
+        "target removed before the deregistration delay elapsed"
+    );
     assert_eq!(states().await.1, "Target.NotRegistered");
     assert!(listed().await.texts("State").is_empty());
 }

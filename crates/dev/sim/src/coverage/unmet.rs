@@ -58,7 +58,11 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
         "terminated",
         "needs an enrolment that is still in flight when the cloud reports its host as terminated",
     ),
-    (Group::Refusal, "unknown service", "needs a request before a host has enrolled: four times in 2000 seeds"),
+    (
+        Group::Refusal,
+        "unknown service",
+        "needs a request before a host has enrolled: four times in 2000 seeds",
+    ),
     (Group::Halt, "set back", "twice in 2000 seeds"),
     (Group::Phase, "granted", "a host's own change begins with draining"),
     (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),

@@ -8,14 +8,14 @@
 //! too large to search. Out of scope: Raft and its majorities, and disabling rules, which mutants do in a copy.
 
 mod liveness;
-mod report;
 mod node;
+mod report;
 mod rules;
 mod scenario;
 mod search;
 mod table;
-mod walks;
 mod trace;
+mod walks;
 
 use std::{
     process::ExitCode,
@@ -29,12 +29,12 @@ use clap::Args;
 use self::{
     report::Explored,
     rules::RULES,
-    scenario::{SAFE, LIMITS, Scenario, WALKS},
+    scenario::{LIMITS, SAFE, Scenario, WALKS},
     search::Search,
 };
 
 /// A host's index.
-type HostNo = usize;
+type HostIndex = usize;
 
 /// The options of `--forming`.
 #[derive(Debug, Args)]

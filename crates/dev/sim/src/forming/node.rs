@@ -14,7 +14,7 @@ use model::{
     },
 };
 
-use super::{HostNo, scenario::Scenario, table::MessageId};
+use super::{HostIndex, scenario::Scenario, table::MessageId};
 
 /// By this time, all of a host's timers have expired.
 const ALL_EXPIRED: Timestamp = Timestamp(1000);
@@ -23,7 +23,7 @@ const HEAD_START: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Node {
-    pub(super) host: HostNo,
+    pub(super) host: HostIndex,
     /// How often its state directory was emptied.
     pub(super) disk: u8,
     pub(super) former: Former,
@@ -39,8 +39,8 @@ pub(super) struct Node {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Message {
-    pub(super) from: HostNo,
-    pub(super) to: HostNo,
+    pub(super) from: HostIndex,
+    pub(super) to: HostIndex,
     pub(super) body: Body,
 }
 
@@ -71,7 +71,7 @@ pub(super) enum Input {
     DiskLost,
     Terminated,
     /// An operator sets a host aside.
-    SetAside(HostNo),
+    SetAside(HostIndex),
 }
 
 /// A host's state after an input, and the messages that it sent.
@@ -81,33 +81,33 @@ pub(super) struct Outcome {
     pub(super) sent: Vec<Message>,
 }
 
-pub(super) fn name(host: HostNo) -> HostId {
+pub(super) fn name(host: HostIndex) -> HostId {
     let text = format!("h{}", host + 1);
     text.parse().unwrap_or_else(|_| panic!("invalid host id {text}"))
 }
 
 /// The index of the host with this name.
-pub(super) fn number(host: &HostId) -> HostNo {
-    host.as_str().trim_start_matches('h').parse::<HostNo>().map_or(0, |number| number - 1)
+pub(super) fn number(host: &HostId) -> HostIndex {
+    host.as_str().trim_start_matches('h').parse::<HostIndex>().map_or(0, |number| number - 1)
 }
 
-fn identity(host: HostNo, disk: u8) -> Identity {
+fn identity(host: HostIndex, disk: u8) -> Identity {
     Identity { host: name(host), state: StateUuid((host as u128 + 1) * 16 + u128::from(disk)) }
 }
 
-fn listing(host: HostNo, terminated: bool) -> Listing {
+fn listing(host: HostIndex, terminated: bool) -> Listing {
     let last = u8::try_from(host + 1).unwrap_or(u8::MAX);
     let address = ([10, 0, 0, last], 7000).into();
     let launched = u64::from(last);
     Listing { host: name(host), address, zone: None, launched, terminated }
 }
 
-pub(super) fn hosts_of(bits: u8) -> impl Iterator<Item = HostNo> {
+pub(super) fn hosts_of(bits: u8) -> impl Iterator<Item = HostIndex> {
     (0..8).filter(move |host| bits & (1 << host) != 0)
 }
 
 impl Node {
-    pub(super) fn new(scenario: &Scenario, host: HostNo, disk: u8) -> Self {
+    pub(super) fn new(scenario: &Scenario, host: HostIndex, disk: u8) -> Self {
         let stored = if disk == 0 { initial_record(scenario, host) } else { Record::default() };
         let former = former(scenario, host, disk, &stored);
         let group = if disk == 0 { formed(scenario, host) } else { None };
@@ -164,12 +164,7 @@ impl Node {
     }
 
     /// The possible outcomes of an input: first without a crash, then with a crash after each effect.
-    pub(super) fn after(
-        &self,
-        scenario: &Scenario,
-        input: Input,
-        message: Option<&Message>,
-    ) -> Vec<Outcome> {
+    pub(super) fn after(&self, scenario: &Scenario, input: Input, message: Option<&Message>) -> Vec<Outcome> {
         let without_messages = |node| vec![Outcome { node, sent: Vec::new() }];
         let event = match input {
             Input::Crash => return without_messages(self.restarted(scenario)),
@@ -177,7 +172,9 @@ impl Node {
                 let lost = self.lost.union(&self.started).cloned().collect();
                 return without_messages(Self { lost, ..Self::new(scenario, self.host, self.disk + 1) });
             }
-            Input::Terminated => return without_messages(Self { is_terminated: true, ..self.restarted(scenario) }),
+            Input::Terminated => {
+                return without_messages(Self { is_terminated: true, ..self.restarted(scenario) });
+            }
             Input::Deliver(_) => match message {
                 Some(message) => arrival(message),
                 None => return Vec::new(),
@@ -186,9 +183,7 @@ impl Node {
             Input::Listed { shown, dead } => {
                 Event::Listed(hosts_of(shown).map(|host| listing(host, dead & (1 << host) != 0)).collect())
             }
-            Input::SetAside(host) => {
-                Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() }
-            }
+            Input::SetAside(host) => Event::Bootstrap { without: [name(host)].into(), reason: "dead".into() },
             Input::StartFailed => Event::InitialiseFailed { problem: "disk is full".into() },
             Input::Started => return self.finish_start(scenario),
         };
@@ -207,7 +202,8 @@ impl Node {
         let cluster = roster.cluster.clone();
         let voters = roster.voters().map(|seat| number(&seat.identity.host)).filter(|to| *to != self.host);
         let body = Body::Contact(cluster.clone());
-        let sent: Vec<Message> = voters.map(|to| Message { from: self.host, to, body: body.clone() }).collect();
+        let sent: Vec<Message> =
+            voters.map(|to| Message { from: self.host, to, body: body.clone() }).collect();
         node.started.insert(roster);
         let crashed = Outcome { node: node.restarted(scenario), sent: sent.clone() };
         let mut outcomes = node.handle(scenario, Event::Initialised { cluster }, Timestamp(0), None, sent);
@@ -220,7 +216,7 @@ impl Node {
         scenario: &Scenario,
         event: Event,
         now: Timestamp,
-        asker: Option<HostNo>,
+        asker: Option<HostIndex>,
         mut sent: Vec<Message>,
     ) -> Vec<Outcome> {
         let mut crashes = Vec::new();
@@ -234,7 +230,7 @@ impl Node {
         outcomes
     }
 
-    fn perform(&mut self, effect: Effect, asker: Option<HostNo>, sent: &mut Vec<Message>) {
+    fn perform(&mut self, effect: Effect, asker: Option<HostIndex>, sent: &mut Vec<Message>) {
         let from = self.host;
         match effect {
             Effect::Persist(record) => self.stored = record,
@@ -262,12 +258,12 @@ fn proposed(hosts: u8) -> Option<Roster> {
 }
 
 /// The host's group at the start of the scenario.
-fn formed(scenario: &Scenario, host: HostNo) -> Option<Roster> {
+fn formed(scenario: &Scenario, host: HostIndex) -> Option<Roster> {
     (scenario.formed & (1 << host) != 0).then(|| proposed(scenario.formed)).flatten()
 }
 
 /// The host's record at the start of the scenario.
-fn initial_record(scenario: &Scenario, host: HostNo) -> Record {
+fn initial_record(scenario: &Scenario, host: HostIndex) -> Record {
     if let Some(Roster { cluster, .. }) = formed(scenario, host) {
         return Record { round: 1, standing: FormingState::Member { cluster }, ..Record::default() };
     }
@@ -304,7 +300,7 @@ fn arrival(message: &Message) -> Event {
     }
 }
 
-fn former(scenario: &Scenario, host: HostNo, disk: u8, record: &Record) -> Former {
+fn former(scenario: &Scenario, host: HostIndex, disk: u8, record: &Record) -> Former {
     let expected = NonZeroUsize::new(scenario.expected).unwrap_or(NonZeroUsize::MIN);
     let patience = (scenario.earlier & (1 << host) == 0).then_some(HEAD_START);
     let options =

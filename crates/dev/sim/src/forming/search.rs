@@ -3,11 +3,11 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::{
-    HostNo, liveness,
-    report::{StopReason, Explored, Counterexample},
+    HostIndex, liveness,
     node::{Input, Node},
+    report::{Counterexample, Explored, StopReason},
     scenario::{Lists, Scenario},
-    table::{Transition, MessageId, NodeId, Table},
+    table::{MessageId, NodeId, Table, Transition},
     trace,
 };
 
@@ -46,7 +46,7 @@ pub(super) struct Search {
     before: Vec<(u32, Action)>,
     /// Host states whose liveness has been checked.
     live: HashSet<[NodeId; MAX_HOSTS]>,
-    lists: HashMap<HostNo, Vec<u8>>,
+    lists: HashMap<HostIndex, Vec<u8>>,
 }
 
 impl Search {
@@ -109,7 +109,12 @@ impl Search {
                     return Explored { states, depth: events + 1, stop_reason, counterexample };
                 }
                 if self.table.scenario.limit <= self.seen.len() {
-                    return Explored { states: self.seen.len(), depth, stop_reason: StopReason::Limit, counterexample: None };
+                    return Explored {
+                        states: self.seen.len(),
+                        depth,
+                        stop_reason: StopReason::Limit,
+                        counterexample: None,
+                    };
                 }
                 next.push_back((at, events + 1, successor));
             }
@@ -204,17 +209,21 @@ impl Search {
     }
 
     /// Adds the input's actions if it changes the host. `saturate` has already applied the other inputs.
-    fn add_actions(&mut self, state: &State, host: HostNo, input: Input, actions: &mut Vec<Action>) {
+    fn add_actions(&mut self, state: &State, host: HostIndex, input: Input, actions: &mut Vec<Action>) {
         let transitions = self.table.after(state.nodes[host], input);
         if is_pure(&transitions, state.nodes[host]) && input != Input::Started {
             return;
         }
         let may_crash = state.budget.crashes > 0 && self.table.scenario.crashes.at & (1 << host) != 0;
         let count = if may_crash { transitions.len() } else { transitions.len().min(1) };
-        actions.extend((0..count).map(|crash_point| Action { host: to_u8(host), input, crash_point: to_u8(crash_point) }));
+        actions.extend((0..count).map(|crash_point| Action {
+            host: to_u8(host),
+            input,
+            crash_point: to_u8(crash_point),
+        }));
     }
 
-    fn listings(&self, host: HostNo, dead: u8) -> Vec<Input> {
+    fn listings(&self, host: HostIndex, dead: u8) -> Vec<Input> {
         let lists = &self.lists[&host];
         let with = |dead| lists.iter().map(move |shown| Input::Listed { shown: *shown, dead });
         if dead == 0 { with(0).collect() } else { with(0).chain(with(dead)).collect() }
@@ -253,7 +262,7 @@ impl Search {
     }
 
     /// Applies every input that only makes the host send messages. Sending is never undone, and disables no action.
-    fn saturate(&mut self, state: &mut State, host: HostNo) {
+    fn saturate(&mut self, state: &mut State, host: HostIndex) {
         let node = state.nodes[host];
         let mut inputs = vec![Input::Timeout];
         inputs.extend(self.listings(host, self.dead(state)));
@@ -278,20 +287,26 @@ impl Search {
         if !is_pure(transitions, node) {
             return;
         }
-        let new: Vec<MessageId> =
-            transitions[0].sent.iter().copied().filter(|message| add(&mut state.messages, *message)).collect();
+        let new: Vec<MessageId> = transitions[0]
+            .sent
+            .iter()
+            .copied()
+            .filter(|message| add(&mut state.messages, *message))
+            .collect();
         for message in new {
             self.saturate_message(state, message);
         }
     }
 
     /// Drops messages that can no longer affect their receiver.
-    fn prune(&mut self, state: &mut State, changed: HostNo) {
+    fn prune(&mut self, state: &mut State, changed: HostIndex) {
         let budget = state.budget;
         let node = state.nodes[changed];
         let table = &mut self.table;
-        state.messages.retain(|message| table.receiver(*message) != changed || !table.is_stale(node, *message));
-        let is_done = |host: HostNo| {
+        state
+            .messages
+            .retain(|message| table.receiver(*message) != changed || !table.is_stale(node, *message));
+        let is_done = |host: HostIndex| {
             let summary = table.summary(state.nodes[host]);
             let may_be_emptied = budget.disk_losses > 0 && table.scenario.disk_losses.at & (1 << host) != 0;
             summary.is_terminated || (summary.is_member && !may_be_emptied)
@@ -342,7 +357,7 @@ fn to_u8(number: usize) -> u8 {
     u8::try_from(number).unwrap_or(u8::MAX)
 }
 
-fn lists(scenario: &Scenario, host: HostNo) -> Vec<u8> {
+fn lists(scenario: &Scenario, host: HostIndex) -> Vec<u8> {
     let whole = (1_u8 << scenario.hosts) - 1;
     match scenario.lists {
         Lists::Complete => vec![whole],

@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{
-    HostNo,
+    HostIndex,
     node::{Body, Input, Message, Node, Outcome},
     scenario::Scenario,
 };
@@ -78,7 +78,7 @@ pub(super) struct Table {
     summary: Vec<Summary>,
     node_ids: HashMap<Rc<Node>, NodeId>,
     messages: Vec<Rc<Message>>,
-    receivers: Vec<HostNo>,
+    receivers: Vec<HostIndex>,
     /// For each `Joined` message, the group that admitted its receiver.
     joins: Vec<Option<u32>>,
     message_ids: HashMap<Rc<Message>, MessageId>,
@@ -116,7 +116,7 @@ impl Table {
         &self.messages[id as usize]
     }
 
-    pub(super) fn receiver(&self, id: MessageId) -> HostNo {
+    pub(super) fn receiver(&self, id: MessageId) -> HostIndex {
         self.receivers[id as usize]
     }
 

@@ -1,8 +1,8 @@
 //! Random walks, for clusters that are too large for an exhaustive search.
 
 use super::{
-    report::{StopReason, Explored, Counterexample},
     node::Input,
+    report::{Counterexample, Explored, StopReason},
     scenario::Scenario,
     search::{Action, Search},
     trace,
@@ -18,7 +18,8 @@ const FULL_FACTOR: u64 = 100;
 /// Runs each walk until no action is enabled, and checks safety and liveness in every state.
 pub(super) fn walk(scenario: Scenario, is_full: bool) -> Explored {
     let mut search = Search::new(scenario);
-    let mut explored = Explored { states: 0, depth: 0, stop_reason: StopReason::Sampled, counterexample: None };
+    let mut explored =
+        Explored { states: 0, depth: 0, stop_reason: StopReason::Sampled, counterexample: None };
     for seed in 0..WALK_COUNT * if is_full { FULL_FACTOR } else { 1 } {
         let mut rng = Rng::new(seed, 7);
         let mut state = search.first();

@@ -21,7 +21,7 @@ pub(crate) use self::{
     sources::Sources,
 };
 use crate::{
-    SimTime, Coverage,
+    Coverage, SimTime,
     clock::Clock,
     coverage::{EXCEPTIONS, Group, Names, labels},
 };

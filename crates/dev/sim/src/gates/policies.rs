@@ -13,8 +13,7 @@ use crate::Rng;
 pub(crate) fn add_gates(rng: &mut Rng, policy: &mut Policy) {
     policy.gates =
         ["first", "second", "third"].iter().take(rng.index(4)).map(|name| gate(rng, name)).collect();
-    policy.alarms =
-        ["errors", "latency"].iter().take(rng.index(3)).map(|name| alarm(rng, name)).collect();
+    policy.alarms = ["errors", "latency"].iter().take(rng.index(3)).map(|name| alarm(rng, name)).collect();
     let mut percent = || rng.one_in(3).then(|| *rng.pick(&[1, 25, 34, 50, 67, 100]));
     policy.max_unavailable_percent = percent();
     policy.wave_percent = percent();

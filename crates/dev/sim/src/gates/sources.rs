@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::Moment;
-use crate::{SimTime, Rng, clock::Clock};
+use crate::{Rng, SimTime, clock::Clock};
 
 /// The time between two readings of an alarm, in milliseconds.
 const POLL_INTERVAL: u64 = 1500;
@@ -90,8 +90,7 @@ impl Sources {
         for window in wanted_windows(fleet) {
             sightings.record_window(window, window_at(window, at), clock.read(at));
         }
-        self.calls
-            .retain(|call| call.term != term || !call.is_delivered || at < call.asked + POLL_INTERVAL);
+        self.calls.retain(|call| call.term != term || !call.is_delivered || at < call.asked + POLL_INTERVAL);
         for query in wanted_alarms(fleet) {
             if !self.calls.iter().any(|call| call.term == term && call.query == query) {
                 let (reading, latency) =

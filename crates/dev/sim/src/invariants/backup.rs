@@ -20,7 +20,13 @@ impl Backups {
         self.0.insert(instance, release.clone());
     }
 
-    pub(crate) fn check_start(&mut self, world: &World, instance: Instance, release: &Release, task: Task) -> Verdict {
+    pub(crate) fn check_start(
+        &mut self,
+        world: &World,
+        instance: Instance,
+        release: &Release,
+        task: Task,
+    ) -> Verdict {
         let has_backup = self.0.remove(&instance).as_ref() == Some(&release.id);
         if !has_backup && !task.is_backup() && world.scenario.backs_up(instance.host, instance.service) {
             return Err(("backup", format!("{instance} starts {task} of {} without a backup", release.id)));
@@ -40,7 +46,9 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
         let mut sharing = service.database.partners.iter().chain([name]);
         if let Some(lock) = applied.new_lock(name).filter(|lock| !backs_up(&lock.host, name))
             && service.migrations.get(&lock.release.id).is_none_or(|it| it.per == MigratePer::Fleet)
-            && sharing.any(|name| applied.after.declaring(name).any(|(_, host_service)| host_service.declaration.backs_up))
+            && sharing.any(|name| {
+                applied.after.declaring(name).any(|(_, host_service)| host_service.declaration.backs_up)
+            })
         {
             return Err((
                 "backup",

@@ -11,7 +11,7 @@ use model::{
 
 use super::Verdict;
 use crate::{
-    SimTime, HostNo, ServiceNo,
+    HostIndex, ServiceIndex, SimTime,
     coverage::Exception,
     world::{Instance, World},
 };
@@ -24,11 +24,11 @@ pub(crate) struct Batches {
     /// The instances that a change took out of service, until they are back.
     out: BTreeMap<Instance, Fence>,
     /// Hosts whose instances may change together, until the change ends or, between changes, an instance serves again.
-    exempt: BTreeSet<(HostNo, ServiceNo)>,
+    exempt: BTreeSet<(HostIndex, ServiceIndex)>,
     /// The instances without a process, and since when.
     down: BTreeMap<Instance, SimTime>,
     /// The pending instances of each rollback, as last stored.
-    pending: BTreeMap<(HostNo, ServiceNo), Instances>,
+    pending: BTreeMap<(HostIndex, ServiceIndex), Instances>,
 }
 
 impl Batches {
@@ -42,7 +42,9 @@ impl Batches {
         let all_down = world.instances(instance).all(|sibling| world.keeper(sibling).process().is_none());
         if stops_all || all_down {
             self.exempt.insert((instance.host, instance.service));
-        } else if change.is_none() && world.instances(instance).any(|sibling| world.is_instance_in_service(sibling)) {
+        } else if change.is_none()
+            && world.instances(instance).any(|sibling| world.is_instance_in_service(sibling))
+        {
             self.exempt.remove(&(instance.host, instance.service));
         }
         if world.keeper(instance).process().is_some() {
@@ -80,11 +82,17 @@ impl Batches {
             if batches.current.contains(&number) {
                 takes_one |= before.contains(&number) && world.is_instance_in_service(sibling);
             } else if !batches.pending.contains(&number) {
-                dead = dead.or(self.down.get(&sibling).filter(|since| *since + EXIT_NOTICE_MS < world.at).map(|_| sibling));
+                dead = dead.or(self
+                    .down
+                    .get(&sibling)
+                    .filter(|since| *since + EXIT_NOTICE_MS < world.at)
+                    .map(|_| sibling));
             }
         }
         match dead.filter(|_| takes_one) {
-            Some(sibling) => Err(("batches", format!("the rollback takes another batch while {sibling} is down"))),
+            Some(sibling) => {
+                Err(("batches", format!("the rollback takes another batch while {sibling} is down")))
+            }
             None => Ok(()),
         }
     }
@@ -94,11 +102,13 @@ impl Batches {
         self.update(world, instance);
         let limit = world.scenario.service(instance.service).instances_at_once;
         let (Some(limit), Some(change)) = (limit, &world.ledger(instance).change) else { return Ok(()) };
-        if self.exempt.contains(&(instance.host, instance.service)) || !world.is_instance_in_service(instance) {
+        if self.exempt.contains(&(instance.host, instance.service)) || !world.is_instance_in_service(instance)
+        {
             return Ok(());
         }
         self.out.insert(instance, change.fence);
-        let out = world.instances(instance).filter(|sibling| self.out.get(sibling) == Some(&change.fence)).count();
+        let out =
+            world.instances(instance).filter(|sibling| self.out.get(sibling) == Some(&change.fence)).count();
         if out > limit as usize {
             return Err((
                 "batches",
@@ -112,8 +122,10 @@ impl Batches {
     pub(crate) fn check_change_end(&mut self, world: &World, front: Instance) -> Verdict {
         self.exempt.remove(&(front.host, front.service));
         self.update(world, front);
-        let releases: BTreeSet<_> =
-            world.instances(front).filter_map(|sibling| Some(&world.keeper(sibling).process()?.release)).collect();
+        let releases: BTreeSet<_> = world
+            .instances(front)
+            .filter_map(|sibling| Some(&world.keeper(sibling).process()?.release))
+            .collect();
         if releases.len() > 1 {
             return Err((
                 "batches",

@@ -14,7 +14,7 @@ use model::{
 
 use super::{Applied, Verdict};
 use crate::{
-    ServiceNo,
+    ServiceIndex,
     world::{Instance, World},
 };
 
@@ -23,9 +23,9 @@ pub(crate) struct Downtime {
     /// The pushes that need a downtime, and whether they have the flag.
     asked: BTreeMap<RolloutId, bool>,
     /// The services that must be down while a migration has the lock.
-    down: BTreeMap<ServiceNo, Down>,
+    down: BTreeMap<ServiceIndex, Down>,
     /// The last rollout whose migration may have broken any earlier code.
-    unchecked: BTreeMap<ServiceNo, RolloutId>,
+    unchecked: BTreeMap<ServiceIndex, RolloutId>,
 }
 
 struct Down {
@@ -121,7 +121,10 @@ impl Downtime {
                 );
             }
             let hosts = || applied.after.declaring(name).map(|(_, host_service)| host_service);
-            if !hosts().filter_map(|host_service| applied.new_change(host_service)).any(|change| is_stop(service, change)) {
+            if !hosts()
+                .filter_map(|host_service| applied.new_change(host_service))
+                .any(|change| is_stop(service, change))
+            {
                 continue;
             }
             let is_first =
@@ -160,7 +163,9 @@ impl Downtime {
                 format!("{instance} runs {release} during the migration of {}", down.rollout),
             ));
         }
-        let Some((since, service)) = self.unchecked.get(&instance.service).zip(world.service_record(instance.service)) else {
+        let Some((since, service)) =
+            self.unchecked.get(&instance.service).zip(world.service_record(instance.service))
+        else {
             return Ok(());
         };
         let is_wanted = service.rollouts.range(*since..).any(|(_, it)| {
@@ -172,7 +177,10 @@ impl Downtime {
         if is_wanted {
             Ok(())
         } else {
-            Err(("downtime", format!("{instance} returns to {release} by itself after the migration of {since}")))
+            Err((
+                "downtime",
+                format!("{instance} returns to {release} by itself after the migration of {since}"),
+            ))
         }
     }
 }

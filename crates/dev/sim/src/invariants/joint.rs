@@ -17,7 +17,8 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
                 service.rollouts.keys().any(|new| new.0 == after.revision.0)
                     || before.services == after.services
             };
-            let mut grants = after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
+            let mut grants =
+                after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
             let mut must_have_rolled = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
                 must_have_rolled &= other != name;

@@ -37,9 +37,9 @@ use model::{
 };
 
 use crate::{
-    HostNo, Scenario, ServiceNo,
+    HostIndex, Scenario, ServiceIndex,
     coverage::Exception,
-    world::{Leader, Instance, World, jobs::JobProcess},
+    world::{Instance, Leader, World, jobs::JobProcess},
 };
 
 /// The result of a check. An error has the violated promise and a description.
@@ -200,8 +200,8 @@ impl Invariants {
     pub(crate) fn check_start(
         &mut self,
         world: &World,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         release: &Release,
         fence: Fence,
     ) -> Verdict {
@@ -239,12 +239,19 @@ impl Invariants {
         {
             self.jobs.check_running(world, (&self.floor, &self.downtime), job, Some((task, fence)))?;
         }
-        let mut processes = world.scenario.sharing(instance.service).flat_map(|service| world.processes(service));
+        let mut processes =
+            world.scenario.sharing(instance.service).flat_map(|service| world.processes(service));
         processes.try_for_each(|(instance, release)| self.check_spawn(world, instance, release))
     }
 
     /// Such a program has really succeeded.
-    pub(crate) fn task_succeeded(&mut self, world: &World, instance: Instance, release: &ReleaseId, task: Task) {
+    pub(crate) fn task_succeeded(
+        &mut self,
+        world: &World,
+        instance: Instance,
+        release: &ReleaseId,
+        task: Task,
+    ) {
         match task {
             Task::Migrate => self.migrate_once.succeeded(world, instance, release),
             Task::BackupForMigrate | Task::BackupForContract => self.backups.succeeded(instance, release),
@@ -260,11 +267,17 @@ impl Invariants {
     }
 
     /// A host has just stored the end of a change.
-    pub(crate) fn check_change_end(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
+    pub(crate) fn check_change_end(
+        &mut self,
+        world: &World,
+        host: HostIndex,
+        service: ServiceIndex,
+        fence: Fence,
+    ) -> Verdict {
         let front = world.front(host, service);
-        world
-            .instances(front)
-            .try_for_each(|instance| p04_order::check_change_end(world, instance, fence, &self.overridden, &self.soaks))?;
+        world.instances(front).try_for_each(|instance| {
+            p04_order::check_change_end(world, instance, fence, &self.overridden, &self.soaks)
+        })?;
         self.batches.check_change_end(world, front)?;
         self.secrets.check_change_end(world, host, service)?;
         p13_no_gap::check_change_end(world, front, fence)
@@ -277,7 +290,7 @@ impl Invariants {
     }
 
     /// A host was booted a while ago.
-    pub(crate) fn check_serving_after_boot(&mut self, world: &World, host: HostNo) -> Verdict {
+    pub(crate) fn check_serving_after_boot(&mut self, world: &World, host: HostIndex) -> Verdict {
         p08_outlives::check_serving_after_boot(world, host)
     }
 

@@ -10,23 +10,23 @@ use model::{
 
 use super::Applied;
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     world::{Instance, World},
 };
 
 #[derive(Default)]
 pub(crate) struct Overridden {
-    hosts: BTreeSet<(ServiceNo, HostNo)>,
+    hosts: BTreeSet<(ServiceIndex, HostIndex)>,
     /// Those of them that the fleet could not see when it granted a migration lock.
-    hidden: BTreeSet<(ServiceNo, HostNo)>,
+    hidden: BTreeSet<(ServiceIndex, HostIndex)>,
     /// All hosts whose slot was ever broken.
-    broken: BTreeSet<(ServiceNo, HostNo)>,
+    broken: BTreeSet<(ServiceIndex, HostIndex)>,
     /// Releases whose quarantine an operator has lifted.
-    released: BTreeSet<(ServiceNo, ReleaseId)>,
+    released: BTreeSet<(ServiceIndex, ReleaseId)>,
 }
 
 impl Overridden {
-    pub(crate) fn contains(&self, service: ServiceNo, host: HostNo) -> bool {
+    pub(crate) fn contains(&self, service: ServiceIndex, host: HostIndex) -> bool {
         self.hosts.contains(&(service, host))
     }
 
@@ -39,7 +39,7 @@ impl Overridden {
     }
 
     /// Whether an operator has released it from quarantine.
-    pub(crate) fn was_released(&self, service: ServiceNo, release: &ReleaseId) -> bool {
+    pub(crate) fn was_released(&self, service: ServiceIndex, release: &ReleaseId) -> bool {
         self.released.contains(&(service, release.clone()))
     }
 
@@ -84,7 +84,7 @@ fn broken<'a>(applied: &'a Applied<'_>) -> Option<(&'a ServiceName, &'a HostId)>
 }
 
 /// Whether the fleet's record of the host matches its ledger.
-fn is_known(world: &World, applied: &Applied<'_>, service: ServiceNo, host: HostNo) -> bool {
+fn is_known(world: &World, applied: &Applied<'_>, service: ServiceIndex, host: HostIndex) -> bool {
     let record = applied.after.hosts.get(&world.hosts[host].name);
     let recorded = record.and_then(|record| record.services.get(&world.services[service]));
     let ledger = &world.hosts[host].disks[service].ledger;

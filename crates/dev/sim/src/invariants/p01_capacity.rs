@@ -15,25 +15,25 @@ use super::{
     Applied, Verdict, downtime::is_stop, outages::Outages, overridden::Overridden, soaks::is_past_canary,
 };
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     coverage::Exception,
     world::{Instance, World},
 };
 
 pub(crate) struct Capacity {
     /// For each service, the hosts that an unfinished change has taken out.
-    taken: Vec<BTreeMap<HostNo, Fence>>,
+    taken: Vec<BTreeMap<HostIndex, Fence>>,
     /// The largest budget that has applied since a host was taken out.
     budget: Vec<u32>,
     /// Hosts that were recorded as out when they were allowed to begin. They need no budget, even if they recover.
-    known_out: BTreeSet<(ServiceNo, HostNo)>,
+    known_out: BTreeSet<(ServiceIndex, HostIndex)>,
     /// Changes that were under way while their service was stopped.
-    stopped: BTreeSet<(ServiceNo, Fence)>,
+    stopped: BTreeSet<(ServiceIndex, Fence)>,
     /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include`
     /// cannot undo that.
-    excluded: BTreeSet<(ServiceNo, HostNo, Fence)>,
+    excluded: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
     /// Changes that were granted without budget.
-    together: BTreeSet<(ServiceNo, HostNo, Fence)>,
+    together: BTreeSet<(ServiceIndex, HostIndex, Fence)>,
 }
 
 impl Capacity {
@@ -60,7 +60,10 @@ impl Capacity {
                 if !outages.is_stopped(name) {
                     return Err(("P1", format!("{name} is stopped without a request")));
                 }
-                let changes = applied.after.declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
+                let changes = applied
+                    .after
+                    .declaring(name)
+                    .filter_map(|(_, host_service)| host_service.change.as_ref());
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
                     .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
@@ -68,7 +71,10 @@ impl Capacity {
                 continue;
             }
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
-            let granted = applied.after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service));
+            let granted = applied
+                .after
+                .declaring(name)
+                .filter_map(|(_, host_service)| applied.new_change(host_service));
             let stops = granted.filter(|change| has_downtime && is_stop(service, change));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
             check_records(world, outages, applied.before, applied.after, name, service)
@@ -79,7 +85,7 @@ impl Capacity {
 
     /// A lower limit applies once the changes begun under the higher one have ended. A change may begin long before it
     /// disrupts anything.
-    fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceNo) {
+    fn follow_policy(&mut self, fleet: &Fleet, name: &ServiceName, number: ServiceIndex) {
         let limit = limit(fleet, name);
         let mut changes = fleet.declaring(name).filter_map(|(_, host_service)| host_service.change.as_ref());
         let has_begun = changes.any(|change| change.phase != PhaseKind::Granted);
@@ -87,7 +93,7 @@ impl Capacity {
         self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
     }
 
-    fn note_together(&mut self, world: &World, applied: &Applied<'_>, service: ServiceNo) -> Verdict {
+    fn note_together(&mut self, world: &World, applied: &Applied<'_>, service: ServiceIndex) -> Verdict {
         let name = &world.services[service];
         for (host, host_service) in applied.after.declaring(name) {
             let Some(change) = applied.new_change(host_service).filter(|change| change.pace.together) else {
@@ -101,7 +107,7 @@ impl Capacity {
         Ok(())
     }
 
-    fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceNo) {
+    fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceIndex) {
         for (host, host_service) in fleet.declaring(&world.services[service]) {
             if host_service.excluded.is_some()
                 && let Some(change) = host_service.change.as_ref().filter(|it| it.phase != PhaseKind::Granted)
@@ -131,16 +137,22 @@ impl Capacity {
     }
 
     /// A host is taken out, or its process is stopped.
-    pub(crate) fn check_disruption(&mut self, world: &World, overridden: &Overridden, instance: Instance) -> Verdict {
+    pub(crate) fn check_disruption(
+        &mut self,
+        world: &World,
+        overridden: &Overridden,
+        instance: Instance,
+    ) -> Verdict {
         let Instance { host, service, .. } = instance;
-        let counts = |host: HostNo| {
+        let counts = |host: HostIndex| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
             record
                 .and_then(|record| record.services.get(&world.services[service]))
                 .is_some_and(|host_service| is_counted(host_service))
         };
-        let change =
-            |host: HostNo| world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence);
+        let change = |host: HostIndex| {
+            world.hosts[host].disks[service].ledger.change.as_ref().map(|change| change.fence)
+        };
         self.taken[service].retain(|host, fence| change(*host) == Some(*fence) && counts(*host));
         let Some(fence) = change(host) else { return Ok(()) };
         self.follow_policy(&world.fleet, &world.services[service], service);
@@ -170,8 +182,7 @@ impl Capacity {
         let out = 1 + u32::try_from(others.count()).unwrap_or(u32::MAX);
         let budget = self.budget[service];
         if out > budget {
-            let text =
-                format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
+            let text = format!("with h{host}, changes have taken {out} hosts out; the limit is {budget}");
             return Err(("P1", text));
         }
         self.taken[service].insert(host, fence);
@@ -204,7 +215,8 @@ fn check_stopped(
     service: &Service,
 ) -> Result<(), String> {
     let starts = |host_service: &HostService| {
-        host_service.change
+        host_service
+            .change
             .as_ref()
             .is_some_and(|change| change.phase == PhaseKind::Granted && change.purpose != Purpose::Park)
     };
@@ -269,7 +281,10 @@ fn check_budget(
     availability: Availability,
     host: &str,
 ) -> Result<(), String> {
-    let out = fleet.declaring(name).filter(|(_, host_service)| is_counted(host_service) && is_out(host_service)).count();
+    let out = fleet
+        .declaring(name)
+        .filter(|(_, host_service)| is_counted(host_service) && is_out(host_service))
+        .count();
     let limit = limit(fleet, name) as usize;
     if is_counted(host_service) && availability != Availability::Out && out > limit {
         return Err(format!("{host} may begin, which leaves {out} hosts out; the limit is {limit}"));
@@ -298,8 +313,14 @@ fn check_slots(
             && purpose == Purpose::Rollout(active.id)
     });
     let limit = limit(fleet, name).max(if is_rollback { policy.rollback_parallel.get() } else { 0 });
-    let taken = fleet.declaring(name).filter(|(_, host_service)| is_counted(host_service) && host_service.change.is_some()).count();
-    if is_counted(host_service) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
+    let taken = fleet
+        .declaring(name)
+        .filter(|(_, host_service)| is_counted(host_service) && host_service.change.is_some())
+        .count();
+    if is_counted(host_service)
+        && (limit as usize) < taken
+        && !world.excuses(Exception::StartTogether, was_stopped)
+    {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

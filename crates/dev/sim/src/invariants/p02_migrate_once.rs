@@ -11,24 +11,24 @@ use model::{
 
 use super::{Applied, Verdict};
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     scenario::ReleaseSpec,
     world::{Instance, World},
 };
 
 /// Identifies a migration. The host is set for per-host migrations.
-type Key = (ServiceNo, ReleaseId, Option<HostNo>);
+type Key = (ServiceIndex, ReleaseId, Option<HostIndex>);
 
 #[derive(Default)]
 pub(crate) struct MigrateOnce {
     starts: BTreeMap<Key, u32>,
     /// The number of retries that an operator has allowed.
-    allowed_retries: BTreeMap<(ServiceNo, ReleaseId), u32>,
+    allowed_retries: BTreeMap<(ServiceIndex, ReleaseId), u32>,
     /// Migration locks that an operator broke. The operator is responsible for programs that run under them.
-    broken: BTreeSet<(ServiceNo, Fence)>,
+    broken: BTreeSet<(ServiceIndex, Fence)>,
     /// Migrations that have really succeeded.
     successes: BTreeSet<Key>,
-    resolved_as_succeeded: BTreeSet<(ServiceNo, ReleaseId)>,
+    resolved_as_succeeded: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// Migrations that a restore has undone.
     undone: BTreeSet<ReleaseId>,
     /// The grant under which the contract of each generation last started.
@@ -85,7 +85,7 @@ impl MigrateOnce {
         Ok(())
     }
 
-    fn key(world: &World, host: HostNo, service: ServiceNo, release: &ReleaseId) -> Key {
+    fn key(world: &World, host: HostIndex, service: ServiceIndex, release: &ReleaseId) -> Key {
         let known = world.fleet.services.get(&world.services[service]);
         let per = known
             .and_then(|known| known.migrations.get(release))
@@ -121,7 +121,10 @@ impl MigrateOnce {
             && let Some(last) = self.contracts.insert(release.generation(), fence)
         {
             let between = last.min(fence).revision..last.max(fence).revision;
-            if !self.contract_retries.iter().any(|(of, at)| *of == release.generation() && between.contains(at))
+            if !self
+                .contract_retries
+                .iter()
+                .any(|(of, at)| *of == release.generation() && between.contains(at))
             {
                 return Err((
                     "P2",
@@ -140,7 +143,10 @@ impl MigrateOnce {
         if *starts > 1 + retries {
             return Err((
                 "P2",
-                format!("h{host} starts the migration of {}, which has now started {starts} times", release.id),
+                format!(
+                    "h{host} starts the migration of {}, which has now started {starts} times",
+                    release.id
+                ),
             ));
         }
         Ok(())
@@ -157,7 +163,7 @@ impl MigrateOnce {
     }
 
     /// Forgets the migrations of a host that was rebuilt.
-    pub(crate) fn forget_host(&mut self, host: HostNo) {
+    pub(crate) fn forget_host(&mut self, host: HostIndex) {
         self.starts.retain(|(_, _, of), _| *of != Some(host));
         self.successes.retain(|(_, _, of)| *of != Some(host));
     }
@@ -166,8 +172,8 @@ impl MigrateOnce {
     pub(crate) fn has_succeeded(
         &self,
         world: &World,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         release: &ReleaseId,
     ) -> bool {
         self.resolved_as_succeeded.contains(&(world.scenario.sharing(service).start, release.clone()))

@@ -3,13 +3,13 @@
 use model::Release;
 
 use super::{Verdict, p02_migrate_once::MigrateOnce};
-use crate::{HostNo, ServiceNo, world::World};
+use crate::{HostIndex, ServiceIndex, world::World};
 
 pub(crate) fn check_start(
     world: &World,
     migrations: &MigrateOnce,
-    host: HostNo,
-    service: ServiceNo,
+    host: HostIndex,
+    service: ServiceIndex,
     release: &Release,
 ) -> Verdict {
     if !release.migrates {

@@ -16,7 +16,7 @@ use crate::{
 
 /// A process is about to be stopped.
 pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
-    if !world.scenario.service(instance.service).headful {
+    if !world.scenario.service(instance.service).has_balancer {
         return Ok(());
     }
     // A process that started after the host had left never got a request.
@@ -25,7 +25,9 @@ pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
     match world.standing(instance) {
         TargetHealth::Absent => Ok(()),
         TargetHealth::Draining if idle => Ok(()),
-        standing => Err(("P4", format!("{instance} stops its process, and the balancer has it as {standing:?}"))),
+        standing => {
+            Err(("P4", format!("{instance} stops its process, and the balancer has it as {standing:?}")))
+        }
     }
 }
 
@@ -63,7 +65,7 @@ pub(crate) fn check_change_end(
     let spec = world.scenario.service(instance.service);
     let Some(serving) = &ledger.serving else { return Ok(()) };
     let Some(process) = world.keeper(instance).process() else { return Ok(()) };
-    if process.release != serving.id || !spec.headful {
+    if process.release != serving.id || !spec.has_balancer {
         return Ok(());
     }
     // Clocks run a little fast or slow, and policies change.

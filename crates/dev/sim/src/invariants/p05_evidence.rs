@@ -20,14 +20,16 @@ pub(crate) fn on_entry(world: &World, outages: &Outages, applied: &Applied<'_>) 
     }
     for (name, service) in &before.services {
         for (host, host_service) in before.declaring(name) {
-            let Some(change) = host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
+            let Some(change) =
+                host_service.change.as_ref().filter(|change| change.phase != PhaseKind::Granted)
             else {
                 continue;
             };
             // An operator's stop or a downtime gives a stuck host a new grant in the same slot.
             let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
             let is_stopped = change.phase == PhaseKind::Stuck
-                && (outages.is_stopped(name) && parks_host(act, host) || has_downtime && stops_host(act, host));
+                && (outages.is_stopped(name) && parks_host(act, host)
+                    || has_downtime && stops_host(act, host));
             if holds_slot(after, host, name, change.fence)
                 || frees_slot(act, host, change.fence)
                 || world.excuses(Exception::StuckHostStopped, is_stopped)
@@ -80,7 +82,9 @@ fn is_valid_evidence(world: &World, before: &Fleet, host: &HostId, evidence: &Ev
 
 fn holds_slot(fleet: &Fleet, host: &HostId, service: &model::ServiceName, fence: Fence) -> bool {
     let host_service = fleet.hosts.get(host).and_then(|record| record.services.get(service));
-    host_service.and_then(|host_service| host_service.change.as_ref()).is_some_and(|change| change.fence == fence)
+    host_service
+        .and_then(|host_service| host_service.change.as_ref())
+        .is_some_and(|change| change.fence == fence)
 }
 
 fn parks_host(act: &Act, host: &HostId) -> bool {

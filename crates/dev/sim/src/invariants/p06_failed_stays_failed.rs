@@ -8,7 +8,9 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::{SimTime, HostNo, ServiceNo, coverage::Exception, gates::is_manual, scenario::Item, world::World};
+use crate::{
+    HostIndex, ServiceIndex, SimTime, coverage::Exception, gates::is_manual, scenario::Item, world::World,
+};
 
 /// How long a host may still act on earlier decisions after it is notified.
 const REACTION_MS: u64 = 3_000;
@@ -16,11 +18,11 @@ const REACTION_MS: u64 = 3_000;
 #[derive(Default)]
 pub(crate) struct FailedStaysFailed {
     /// The revision at which each release was quarantined.
-    since: BTreeMap<(ServiceNo, ReleaseId), Revision>,
+    since: BTreeMap<(ServiceIndex, ReleaseId), Revision>,
     /// The time at which each release was quarantined.
-    at: BTreeMap<(ServiceNo, ReleaseId), SimTime>,
+    at: BTreeMap<(ServiceIndex, ReleaseId), SimTime>,
     /// The revision and time at which each rollback began. That may be long after the quarantine.
-    rolling_back: BTreeMap<(ServiceNo, RolloutId), (Revision, SimTime)>,
+    rolling_back: BTreeMap<(ServiceIndex, RolloutId), (Revision, SimTime)>,
 }
 
 impl FailedStaysFailed {
@@ -68,7 +70,10 @@ impl FailedStaysFailed {
                     active.target.as_ref().is_some_and(|it| service.quarantine.contains_key(&it.id));
                 let stopped = matches!(active.phase, RolloutPhase::Halted { during: Halting::Rolling, .. });
                 if quarantined && !stopped {
-                    return Err(("P6", format!("{} is {}, to a quarantined release", active.id, active.phase)));
+                    return Err((
+                        "P6",
+                        format!("{} is {}, to a quarantined release", active.id, active.phase),
+                    ));
                 }
             }
             let last = service.last_completed().map(|release| &release.id);
@@ -83,8 +88,8 @@ impl FailedStaysFailed {
     pub(crate) fn check_start(
         &mut self,
         world: &World,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         release: &Release,
         fence: Fence,
     ) -> Verdict {
@@ -107,8 +112,12 @@ impl FailedStaysFailed {
         }
         let rolling_back = rolling_back(world, host, service, fence)
             .and_then(|rollout| self.rolling_back.get(&(service, rollout)));
-        let long_ago =
-            self.at.get(&key).into_iter().chain(rolling_back.map(|(_, at)| at)).all(|at| at + REACTION_MS < world.at);
+        let long_ago = self
+            .at
+            .get(&key)
+            .into_iter()
+            .chain(rolling_back.map(|(_, at)| at))
+            .all(|at| at + REACTION_MS < world.at);
         let knows = node.agent.as_ref().and_then(|agent| agent.view);
         let knows =
             knows.is_some_and(|view| *since <= view && rolling_back.is_some_and(|(since, _)| *since <= view));
@@ -125,24 +134,25 @@ impl FailedStaysFailed {
 }
 
 /// Whether the entry reports a stuck host whose old release really fails.
-fn old_release_failed(world: &World, service: ServiceNo, applied: &Applied<'_>) -> bool {
+fn old_release_failed(world: &World, service: ServiceIndex, applied: &Applied<'_>) -> bool {
     let Act::Report { host, service: name, report: Report::Stuck { .. } } = applied.act else { return false };
     let old = applied.after.hosts[host].services[name].current.as_ref();
     old.is_some_and(|old| is_excused(world, service, &old.id, applied.act))
 }
 
 /// The rollout that a host changes for, if it is being rolled back.
-fn rolling_back(world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Option<RolloutId> {
+fn rolling_back(world: &World, host: HostIndex, service: ServiceIndex, fence: Fence) -> Option<RolloutId> {
     let name = &world.services[service];
     let record = world.fleet.hosts.get(&world.hosts[host].name).and_then(|record| record.services.get(name));
-    let change = record.and_then(|host_service| host_service.change.as_ref()).filter(|change| change.fence == fence);
+    let change =
+        record.and_then(|host_service| host_service.change.as_ref()).filter(|change| change.fence == fence);
     let rollouts = world.fleet.services.get(name).map(|service| &service.rollouts);
     let rollout = rollouts?.get(&change?.purpose.rollout()?)?;
     matches!(rollout.phase, RolloutPhase::RollingBack { .. }).then_some(rollout.id)
 }
 
 /// Whether the release is faulty, an operator has marked it as failed, or its process was killed externally.
-fn is_excused(world: &World, service: ServiceNo, release: &ReleaseId, act: &Act) -> bool {
+fn is_excused(world: &World, service: ServiceIndex, release: &ReleaseId, act: &Act) -> bool {
     let spec = world.scenario.service(service);
     let release_spec = world.release_spec(service, release);
     // Only policies that have been in effect count.
@@ -154,15 +164,18 @@ fn is_excused(world: &World, service: ServiceNo, release: &ReleaseId, act: &Act)
             })
     };
     // A report concerns its own host. Any other command can rest on earlier reports of any host.
-    let seen_on: Vec<HostNo> = match act {
+    let seen_on: Vec<HostIndex> = match act {
         Act::Report { host, .. } => world.host_number(host).into_iter().collect(),
         _ => (0..world.hosts.len()).collect(),
     };
     let policies = spec.policies.iter().enumerate().filter(|(number, _)| was_in_effect(*number));
-    let is_good =
-        policies.into_iter().all(|(_, policy)| seen_on.iter().all(|host| release_spec.is_good_on(*host, policy)));
-    let marked_failed =
-        matches!(act, Act::Ask { request: Request::ResolveMigration { verdict: Resolution::Failed, .. }, .. });
+    let is_good = policies
+        .into_iter()
+        .all(|(_, policy)| seen_on.iter().all(|host| release_spec.is_good_on(*host, policy)));
+    let marked_failed = matches!(
+        act,
+        Act::Ask { request: Request::ResolveMigration { verdict: Resolution::Failed, .. }, .. }
+    );
     let killed = world.killed.contains(&(service, release.clone()));
     let had_wrong_secret = world.secrets.failed_untested.contains(&(service, release.clone()));
     !is_good || marked_failed || killed || world.excuses(Exception::UntestedSecret, had_wrong_secret)

@@ -24,7 +24,8 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
             });
             // A stopped service only stores new secrets, for its next start.
             let is_stored = previous.is_some_and(|previous| {
-                previous.stopped.is_some() && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
+                previous.stopped.is_some()
+                    && previous.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
             });
             if !proven.is_some_and(|rollout| rollout.is_proven())
                 && !world.excuses(Exception::SecretsWhileStopped, is_stored)
@@ -33,7 +34,8 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
             }
         }
         for (host, host_service) in after.declaring(name) {
-            let Some(change) = host_service.change.as_ref().filter(|change| change.purpose == Purpose::Converge)
+            let Some(change) =
+                host_service.change.as_ref().filter(|change| change.purpose == Purpose::Converge)
             else {
                 continue;
             };
@@ -62,7 +64,10 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
     let is_stopped = |host| {
         old.downtime.stopped
             && before.declaring(name).any(|(it, host_service)| {
-                it == host && host_service.counts_toward_capacity() && host_service.current.is_none() && host_service.parked.is_none()
+                it == host
+                    && host_service.counts_toward_capacity()
+                    && host_service.current.is_none()
+                    && host_service.parked.is_none()
             })
     };
     let runs_nothing = |host| {
@@ -71,8 +76,10 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
     };
     // A stuck host serves nothing, and may hold the only slot.
     let is_stuck = |host| {
-        let change =
-            before.declaring(name).find(|(it, _)| *it == host).and_then(|(_, host_service)| host_service.change.as_ref());
+        let change = before
+            .declaring(name)
+            .find(|(it, _)| *it == host)
+            .and_then(|(_, host_service)| host_service.change.as_ref());
         let place = world.host_number(host).zip(world.service_number(name));
         place
             .zip(change)
@@ -80,12 +87,16 @@ fn check_no_early_joiner(world: &World, before: &Fleet, old: &Rollout, updated: 
     };
     // Hosts that are present when staging begins take part, and later ones wait. The target of a rollback is proven.
     let rolls = old.phase == RolloutPhase::Rolling && old.has_canary();
-    let mut early = updated.parts.keys().filter(|host| rolls && !old.parts.contains_key(*host) && !accepts_joiners(old));
+    let mut early =
+        updated.parts.keys().filter(|host| rolls && !old.parts.contains_key(*host) && !accepts_joiners(old));
     if let Some(joiner) = early.find(|host| {
         !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
             && !world.excuses(Exception::StuckCanary, is_stuck(*host))
     }) {
-        return Err(("P7", format!("{joiner} takes part in {}, whose canary wave has not soaked", updated.id)));
+        return Err((
+            "P7",
+            format!("{joiner} takes part in {}, whose canary wave has not soaked", updated.id),
+        ));
     }
     Ok(())
 }

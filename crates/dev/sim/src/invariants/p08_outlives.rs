@@ -3,8 +3,8 @@
 
 use super::Verdict;
 use crate::{
-    HostNo,
-    world::{ProcessState, Instance, World},
+    HostIndex,
+    world::{Instance, ProcessState, World},
 };
 
 /// A process is about to be stopped.
@@ -17,7 +17,7 @@ pub(crate) fn check_stop(world: &World, instance: Instance) -> Verdict {
 }
 
 /// A host was booted a while ago.
-pub(crate) fn check_serving_after_boot(world: &World, host: HostNo) -> Verdict {
+pub(crate) fn check_serving_after_boot(world: &World, host: HostIndex) -> Verdict {
     for service in 0..world.services.len() {
         let node = &world.hosts[host];
         let ledger = &node.disks[service].ledger;

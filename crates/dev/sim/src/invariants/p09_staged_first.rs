@@ -14,7 +14,9 @@ pub(crate) fn on_entry(world: &World, applied: &Applied<'_>) -> Verdict {
             && matches!(rollout.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
         let Some(target) = rollout.target.as_ref().filter(|_| staged) else { continue };
         for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
-            let Some(host) = world.host_number(host).filter(|host| world.is_recorded_machine(*host)) else { continue };
+            let Some(host) = world.host_number(host).filter(|host| world.is_recorded_machine(*host)) else {
+                continue;
+            };
             if !world.hosts[host].ever_staged[number].contains(&target.id) {
                 return Err((
                     "P9",

@@ -66,17 +66,26 @@ pub(crate) fn check_settled(world: &World) -> Verdict {
             None => {
                 return Err((
                     "P11",
-                    format!("the push of {} was acknowledged as {acknowledged}, which is lost", pushed.release),
+                    format!(
+                        "the push of {} was acknowledged as {acknowledged}, which is lost",
+                        pushed.release
+                    ),
                 ));
             }
             Some(rollout) if rollout.outcome().is_none() => {
                 return Err((
                     "P11",
-                    format!("the push of {} was acknowledged as {acknowledged}, which never ended", pushed.release),
+                    format!(
+                        "the push of {} was acknowledged as {acknowledged}, which never ended",
+                        pushed.release
+                    ),
                 ));
             }
             Some(rollout) if rollout.target.as_ref().is_none_or(|target| target.id != pushed.release) => {
-                return Err(("P11", format!("the push of {} as {acknowledged} was overwritten", pushed.release)));
+                return Err((
+                    "P11",
+                    format!("the push of {} as {acknowledged} was overwritten", pushed.release),
+                ));
             }
             Some(_) => (),
         }

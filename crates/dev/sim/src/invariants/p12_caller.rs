@@ -3,7 +3,7 @@
 use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
 
 use super::{Applied, Verdict, overridden::Overridden};
-use crate::{ServiceNo, coverage::Exception, scenario::Defect, world::World};
+use crate::{ServiceIndex, coverage::Exception, scenario::Defect, world::World};
 
 pub(crate) fn on_entry(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
     let revision = applied.after.revision;
@@ -39,13 +39,20 @@ fn check_exit_code(outcome: &Outcome) -> Verdict {
 }
 
 /// No participating host still serves the release that was rolled back.
-fn check_rolled_back(world: &World, overridden: &Overridden, number: ServiceNo, rollout: &Rollout) -> Verdict {
+fn check_rolled_back(
+    world: &World,
+    overridden: &Overridden,
+    number: ServiceIndex,
+    rollout: &Rollout,
+) -> Verdict {
     for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped) {
         let record =
             world.fleet.hosts.get(host).and_then(|record| record.services.get(&world.services[number]));
         // A host that waits to be parked leaves anyway, as soon as it gets a slot.
         let counts = record.is_some_and(|host_service| {
-            host_service.counts_toward_capacity() && host_service.parked.is_none() && host_service.availability == Availability::In
+            host_service.counts_toward_capacity()
+                && host_service.parked.is_none()
+                && host_service.availability == Availability::In
         });
         let index = world.host_number(host).filter(|index| counts && !overridden.contains(number, *index));
         let index = index.filter(|index| world.is_recorded_machine(*index));
@@ -62,14 +69,15 @@ fn check_rolled_back(world: &World, overridden: &Overridden, number: ServiceNo, 
 }
 
 /// A release that is faulty on every host fails before it has soaked anywhere.
-fn check_release_works(world: &World, number: ServiceNo, rollout: &Rollout) -> Verdict {
+fn check_release_works(world: &World, number: ServiceIndex, rollout: &Rollout) -> Verdict {
     let Some(target) = rollout.target.as_ref().filter(|_| world.scenario.service(number).probe) else {
         return Ok(());
     };
     match world.release_spec(number, &target.id).defect {
-        Some((defect @ (Defect::Exits | Defect::NoExec | Defect::NeverHealthy), None)) => {
-            Err(("P12", format!("{} has completed, and its release is faulty on every host: {defect:?}", rollout.id)))
-        }
+        Some((defect @ (Defect::Exits | Defect::NoExec | Defect::NeverHealthy), None)) => Err((
+            "P12",
+            format!("{} has completed, and its release is faulty on every host: {defect:?}", rollout.id),
+        )),
         _ => Ok(()),
     }
 }
@@ -99,12 +107,13 @@ fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
 fn check_outcome(
     world: &World,
     overridden: &Overridden,
-    number: ServiceNo,
+    number: ServiceIndex,
     service: &Service,
     rollout: &Rollout,
     outcome: &Outcome,
 ) -> Verdict {
-    let quarantined = rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
+    let quarantined =
+        rollout.target.as_ref().is_some_and(|target| service.quarantine.contains_key(&target.id));
     let target = rollout.target.as_ref();
     let released = target.is_some_and(|target| overridden.was_released(number, &target.id));
     match outcome {

@@ -11,7 +11,9 @@ pub(crate) fn check_running(world: &World, instance: Instance, release: &Release
     if storage.is_restoring {
         return Err(("P21", format!("{instance} runs {release} during a restore")));
     }
-    if world.scenario.has_advice && !storage.data.fits(&world.release_spec(instance.service, release).release()) {
+    if world.scenario.has_advice
+        && !storage.data.fits(&world.release_spec(instance.service, release).release())
+    {
         return Err(("P21", format!("{instance} runs {release}, which does not fit {:?}", storage.data)));
     }
     Ok(())
@@ -36,7 +38,9 @@ pub(crate) fn on_program_start(world: &World, release: &Release, task: Task) -> 
 /// The operator has begun to overwrite the database.
 pub(crate) fn check_restore_start(world: &World) -> Verdict {
     for service in 0..world.services.len() {
-        world.processes(service).try_for_each(|(instance, release)| check_running(world, instance, release))?;
+        world
+            .processes(service)
+            .try_for_each(|(instance, release)| check_running(world, instance, release))?;
         if let Some(host) =
             (0..world.hosts.len()).find(|host| world.keeper(Instance::first(*host, service)).migrates())
         {

@@ -6,15 +6,20 @@ use std::collections::BTreeMap;
 use model::{Fence, Release, ReleaseId};
 
 use super::Verdict;
-use crate::{HostNo, ServiceNo, world::World};
+use crate::{HostIndex, ServiceIndex, world::World};
 
 #[derive(Default)]
 pub(crate) struct Secrets {
     /// The version of the last start of each release under a fence.
-    started: BTreeMap<(HostNo, ServiceNo, Fence, ReleaseId), Option<Fence>>,
+    started: BTreeMap<(HostIndex, ServiceIndex, Fence, ReleaseId), Option<Fence>>,
 }
 
-pub(crate) fn check_present(world: &World, host: HostNo, service: ServiceNo, release: &Release) -> Verdict {
+pub(crate) fn check_present(
+    world: &World,
+    host: HostIndex,
+    service: ServiceIndex,
+    release: &Release,
+) -> Verdict {
     match release.secrets {
         Some(version) if !world.hosts[host].disks[service].secrets.contains(&version) => {
             Err(("P23", format!("h{host} starts {} without its secrets {version}", release.id)))
@@ -27,7 +32,7 @@ impl Secrets {
     pub(crate) fn check_start(
         &mut self,
         world: &World,
-        (host, service): (HostNo, ServiceNo),
+        (host, service): (HostIndex, ServiceIndex),
         release: &Release,
         fence: Fence,
     ) -> Verdict {
@@ -35,10 +40,11 @@ impl Secrets {
         check_present(world, host, service, release)
     }
 
-    pub(crate) fn check_change_end(&self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
+    pub(crate) fn check_change_end(&self, world: &World, host: HostIndex, service: ServiceIndex) -> Verdict {
         let Some(serving) = &world.hosts[host].disks[service].ledger.serving else { return Ok(()) };
-        let processes =
-            world.instances(world.front(host, service)).filter_map(|instance| world.keeper(instance).process());
+        let processes = world
+            .instances(world.front(host, service))
+            .filter_map(|instance| world.keeper(instance).process());
         for process in processes.filter(|it| it.release == serving.id) {
             let used = self.started.get(&(host, service, process.fence, process.release.clone()));
             if let Some(used) = used.filter(|used| **used != serving.secrets) {

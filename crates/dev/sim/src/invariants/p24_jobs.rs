@@ -15,10 +15,10 @@ use model::{
 
 use super::{Applied, Verdict, downtime::Downtime, p14_floor::Floor};
 use crate::{
-    ServiceNo,
+    ServiceIndex,
     coverage::Exception,
     world::{
-        Leader, Instance, World,
+        Instance, Leader, World,
         jobs::{JobProcess, due_times},
     },
 };
@@ -36,10 +36,13 @@ fn violation(run: &JobRun, text: &str) -> Verdict {
 }
 
 /// The programs that really run on the service's database.
-fn tasks(world: &World, service: ServiceNo) -> impl Iterator<Item = (Task, Fence)> {
+fn tasks(world: &World, service: ServiceIndex) -> impl Iterator<Item = (Task, Fence)> {
     let instances = |service| (0..world.hosts.len()).map(move |host| Instance::first(host, service));
-    let runs =
-        world.scenario.sharing(service).flat_map(instances).filter_map(|it| world.keeper(it).migration.as_ref());
+    let runs = world
+        .scenario
+        .sharing(service)
+        .flat_map(instances)
+        .filter_map(|it| world.keeper(it).migration.as_ref());
     runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
 }
 
@@ -67,7 +70,7 @@ impl Jobs {
         Ok(())
     }
 
-    fn check_service(&self, world: &World, number: ServiceNo, run: &JobRun) -> Verdict {
+    fn check_service(&self, world: &World, number: ServiceIndex, run: &JobRun) -> Verdict {
         let Some(service) = world.service_record(number) else { return Ok(()) };
         if tasks(world, number)
             .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
@@ -136,15 +139,17 @@ impl Jobs {
         let mut exclusive = tasks(world, process.service)
             .chain(starting)
             .filter(|(task, fence)| *task == Task::Contract || downtime.is_for(*fence));
-        let verdict = if exclusive
-            .any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence))
-        {
-            violation(run, "runs during a contract, or the migration of a downtime")
-        } else if floor.check_running(world, Instance::first(process.host, process.service), &run.release.id).is_err() {
-            violation(run, "runs below the floor")
-        } else {
-            return Ok(());
-        };
+        let verdict =
+            if exclusive.any(|(_, fence)| !self.is_broken(world, Exception::BrokenMigrationLock, fence)) {
+                violation(run, "runs during a contract, or the migration of a downtime")
+            } else if floor
+                .check_running(world, Instance::first(process.host, process.service), &run.release.id)
+                .is_err()
+            {
+                violation(run, "runs below the floor")
+            } else {
+                return Ok(());
+            };
         if self.is_broken(world, Exception::BrokenJobLock, run.fence) { Ok(()) } else { verdict }
     }
 }
@@ -179,7 +184,7 @@ pub(crate) fn overdue(world: &World) -> Option<&JobName> {
     })
 }
 
-fn cannot_run(world: &World, number: ServiceNo, release: &Release) -> bool {
+fn cannot_run(world: &World, number: ServiceIndex, release: &Release) -> bool {
     let name = &world.services[number];
     let service = &world.fleet.services[name];
     let included = world.fleet.declaring(name).filter(|(_, here)| here.excluded.is_none());

@@ -41,7 +41,9 @@ fn check_migrations(before: &Service, after: &Service, act: &Act) -> Result<(), 
             continue;
         }
         for (host, state) in known.states() {
-            let was = previous.and_then(|previous| previous.states().find(|(of, _)| *of == host)).map(|(_, state)| state);
+            let was = previous
+                .and_then(|previous| previous.states().find(|(of, _)| *of == host))
+                .map(|(_, state)| state);
             let was = was.unwrap_or(&MigrationState::Never);
             if !is_valid_transition(was, state, act) {
                 return Err(format!("the migration of {release} was {was}, and is {state} after {act:?}"));
@@ -87,7 +89,12 @@ fn is_valid_transition(before: &MigrationState, after: &MigrationState, act: &Ac
 }
 
 /// A slot was given to a host.
-fn check_grant(service: &Service, host: &model::HostId, host_service: &HostService, change: &Change) -> Verdict {
+fn check_grant(
+    service: &Service,
+    host: &model::HostId,
+    host_service: &HostService,
+    change: &Change,
+) -> Verdict {
     if change.purpose == Purpose::Park || is_stop(service, change) {
         return Ok(());
     }
@@ -125,7 +132,8 @@ fn check_parts(fleet: &Fleet, active: &Rollout) -> Verdict {
             let state = part.state.word();
             return Err(("P10", format!("the part of {host} in {} is {state}: {change:?}", active.id)));
         }
-        let is_ineligible = host_service.is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
+        let is_ineligible = host_service
+            .is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some());
         if part.state == PartState::Pending && is_ineligible {
             return Err((
                 "P10",

@@ -35,10 +35,14 @@ pub(crate) fn on_entry(applied: &Applied<'_>, is_outdated: impl Fn(&Rollout) -> 
             EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
                 let rollouts = &after.services[name].rollouts;
                 // One plan can halt a rollback and replace it.
-                let mut events = after.events.iter().rev().take_while(|other| other.revision == after.revision);
+                let mut events =
+                    after.events.iter().rev().take_while(|other| other.revision == after.revision);
                 let halts = events.any(|other| {
                     other.rollout == Some(id)
-                        && matches!(other.kind, EventKind::RolloutMoved { phase: RolloutPhase::Halted { .. } })
+                        && matches!(
+                            other.kind,
+                            EventKind::RolloutMoved { phase: RolloutPhase::Halted { .. } }
+                        )
                 });
                 rollouts.get(by).is_none_or(|by| by.has_canary())
                     && !halts

@@ -10,7 +10,7 @@ use model::{
 
 use super::Applied;
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     coverage::Exception,
     world::{Instance, World},
 };
@@ -23,7 +23,7 @@ enum Shortcut {
 }
 
 #[derive(Default)]
-pub(crate) struct Soaks(BTreeMap<(ServiceNo, HostNo, Fence), Shortcut>);
+pub(crate) struct Soaks(BTreeMap<(ServiceIndex, HostIndex, Fence), Shortcut>);
 
 impl Soaks {
     pub(crate) fn on_entry(&mut self, world: &World, applied: &Applied<'_>) {

@@ -5,19 +5,19 @@ use std::time::Duration;
 use model::policy::{ContractAfter, MigratePer};
 
 use super::{
-    Disruption, Database, Defect, Item, Millis, Scenario, Service,
+    Database, Defect, Disruption, Item, Millis, Scenario, Service,
     draw::{self, NAMES},
 };
-use crate::{Rng, HostNo, ServiceNo};
+use crate::{HostIndex, Rng, ServiceIndex};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Incident {
     /// CI pushes a new release to all services, or to one.
-    Push { build: Build, only: Option<ServiceNo>, downtime: bool },
+    Push { build: Build, only: Option<ServiceIndex>, downtime: bool },
     /// The operator rolls back by one release, or to the previous generation.
-    RollBack { service: ServiceNo, is_far: bool },
+    RollBack { service: ServiceIndex, is_far: bool },
     /// Processes that are started for a change exit at once, until the variable is corrected.
-    WrongVariable { service: ServiceNo, length: Millis },
+    WrongVariable { service: ServiceIndex, length: Millis },
     /// Fixes and restores can still fail for this long.
     Wait(Millis),
 }
@@ -36,7 +36,7 @@ pub(crate) struct Build {
 pub(crate) enum Flaw {
     Migration,
     /// The code fails in this service, on one host or on all.
-    Code(Defect, ServiceNo, Option<HostNo>),
+    Code(Defect, ServiceIndex, Option<HostIndex>),
 }
 
 impl Build {
@@ -108,9 +108,9 @@ impl Scenario {
     }
 }
 
-fn service(rng: &mut Rng, number: ServiceNo, hosts: usize) -> Service {
+fn service(rng: &mut Rng, number: ServiceIndex, hosts: usize) -> Service {
     let mut service = draw::service(rng, NAMES[number], hosts);
-    service.headful &= rng.one_in(2);
+    service.has_balancer &= rng.one_in(2);
     draw::overlap(rng, &mut service);
     draw::instances(rng, &mut service);
     service.probe = true;

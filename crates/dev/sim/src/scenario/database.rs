@@ -8,16 +8,16 @@ use model::{
 };
 
 use super::{
-    Item, Millis, Migration, Scenario,
+    Item, Migration, Millis, Scenario,
     draw::{self, FIRST_PUSH, NAMES, RELEASES},
 };
-use crate::{Rng, HostNo, ServiceNo};
+use crate::{HostIndex, Rng, ServiceIndex};
 
 /// The database of all services.
 #[derive(Debug, Clone)]
 pub(crate) struct Database {
     /// The hosts with `before_migrate` for a service: 0 means the even ones, and 1 the odd ones.
-    pub(crate) backup_hosts: BTreeSet<(HostNo, ServiceNo)>,
+    pub(crate) backup_hosts: BTreeSet<(HostIndex, ServiceIndex)>,
     /// The share of backups and contracts that fail or hang, per thousand.
     pub(crate) failing: u64,
 }
@@ -64,7 +64,7 @@ fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
         }
     }
     scenario.items.retain(|(_, item)| !matches!(item, Item::Deploy { .. }));
-    let services: Vec<ServiceNo> = (0..scenario.services.len()).collect();
+    let services: Vec<ServiceIndex> = (0..scenario.services.len()).collect();
     let service = rng.index(services.len());
     let host = rng.index(scenario.hosts);
     let (before, after) = match rng.below(4) {
@@ -80,7 +80,7 @@ fn leave_old_code_behind(rng: &mut Rng, scenario: &mut Scenario) {
         2 => (vec![Item::Stop { service }], Item::Start { service }),
         _ => (Vec::new(), Item::Rollback { service }),
     };
-    let pushed: Vec<ServiceNo> =
+    let pushed: Vec<ServiceIndex> =
         services.into_iter().filter(|&service| !before.contains(&Item::Stop { service })).collect();
     scenario.items.extend(before.into_iter().map(|item| (PUSH - rng.below(10_000), item)));
     scenario.items.push((PUSH + rng.between(10_000, 60_000), after));
@@ -136,7 +136,7 @@ fn items(rng: &mut Rng, scenario: &mut Scenario) {
         let host = rng.index(scenario.hosts);
         let order = (0..count).map(|it| (service + it) % count);
         let downtime = rng.one_in(3);
-        let order: Vec<ServiceNo> = order.filter(|it| *it == service || !rng.one_in(8)).collect();
+        let order: Vec<ServiceIndex> = order.filter(|it| *it == service || !rng.one_in(8)).collect();
         for services in order.chunks(if rng.one_in(3) { 1 } else { count }) {
             scenario.items.push((
                 at + rng.below(2000),

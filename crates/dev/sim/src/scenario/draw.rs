@@ -7,8 +7,8 @@ use model::{
     policy::{Deadlines, MigratePer, OnFailure},
 };
 
-use super::{Disruption, Defect, Item, Millis, Migration, Noise, Scenario, Service, ReleaseSpec, Work};
-use crate::{Rng, HostNo};
+use super::{Defect, Disruption, Item, Migration, Millis, Noise, ReleaseSpec, Scenario, Service, Work};
+use crate::{HostIndex, Rng};
 
 pub(super) const NAMES: [&str; 3] = ["web", "api", "jobs"];
 pub(super) const RELEASES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
@@ -76,7 +76,7 @@ impl Scenario {
         };
         let service = Service {
             name: NAMES[0],
-            headful: true,
+            has_balancer: true,
             beside: false,
             singleton: false,
             beside_fallback: false,
@@ -109,7 +109,7 @@ impl Scenario {
 
 /// Gives some services a second port, and drains that outlast a change.
 pub(super) fn overlap(rng: &mut Rng, service: &mut Service) {
-    if service.headful && rng.one_in(3) {
+    if service.has_balancer && rng.one_in(3) {
         service.beside = true;
         service.singleton = rng.one_in(10);
         service.policies[2].beside = rng.one_in(2);
@@ -142,7 +142,7 @@ pub(super) fn noise(rng: &mut Rng) -> Noise {
 }
 
 pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Service {
-    let headful = !rng.one_in(4);
+    let has_balancer = !rng.one_in(4);
     let policies = (0..3).map(|_| policy(rng)).collect();
     let mut releases: Vec<ReleaseSpec> = RELEASES.iter().map(|id| release_spec(rng, id, hosts)).collect();
     // Most services get a good first release to roll back to.
@@ -152,7 +152,7 @@ pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Servic
     }
     Service {
         name,
-        headful,
+        has_balancer,
         beside: false,
         singleton: false,
         beside_fallback: false,
@@ -160,7 +160,7 @@ pub(super) fn service(rng: &mut Rng, name: &'static str, hosts: usize) -> Servic
         instances: 1,
         instances_at_once: None,
         faulty_instance: None,
-        probe: headful || !rng.one_in(3),
+        probe: has_balancer || !rng.one_in(3),
         policies,
         releases,
         drain: Millis(u32::try_from(rng.between(0, 3000)).unwrap_or(0)),
@@ -226,7 +226,7 @@ fn release_spec(rng: &mut Rng, id: &'static str, hosts: usize) -> ReleaseSpec {
 }
 
 /// Sometimes limits a defect to one host, which may be one that joins later.
-fn affected_host(rng: &mut Rng, hosts: usize) -> Option<HostNo> {
+fn affected_host(rng: &mut Rng, hosts: usize) -> Option<HostIndex> {
     rng.one_in(3).then(|| rng.index(hosts + 1))
 }
 
@@ -351,7 +351,7 @@ fn length(rng: &mut Rng) -> Millis {
     Millis(u32::try_from(rng.below(max)).unwrap_or(0))
 }
 
-fn host_fault(rng: &mut Rng, service: usize, host: HostNo, length: Millis) -> Item {
+fn host_fault(rng: &mut Rng, service: usize, host: HostIndex, length: Millis) -> Item {
     match rng.below(10) {
         0 | 1 => Item::AgentDies { host, down: length },
         2 => Item::KeeperDies { service, host },
@@ -371,7 +371,7 @@ fn removal_delay(rng: &mut Rng) -> Millis {
     Millis(u32::try_from(rng.below(max)).unwrap_or(0))
 }
 
-fn network_fault(rng: &mut Rng, hosts: usize, host: HostNo, length: Millis) -> Item {
+fn network_fault(rng: &mut Rng, hosts: usize, host: HostIndex, length: Millis) -> Item {
     match rng.below(8) {
         0 => Item::CutOff { host, length },
         1 => Item::InboundLost { host, length },
@@ -390,7 +390,7 @@ fn network_fault(rng: &mut Rng, hosts: usize, host: HostNo, length: Millis) -> I
     }
 }
 
-fn balancer_fault(rng: &mut Rng, service: usize, host: HostNo, length: Millis) -> Item {
+fn balancer_fault(rng: &mut Rng, service: usize, host: HostIndex, length: Millis) -> Item {
     let by = Millis(u32::try_from(rng.below(4000)).unwrap_or(0));
     match rng.below(7) {
         0 => Item::Throttled { service, length },

@@ -9,7 +9,7 @@ impl Scenario {
     pub(crate) fn with_fast_rollouts(mut self) -> Self {
         let mut rng = Rng::new(self.seed, 601);
         for service in &mut self.services {
-            if service.headful && service.instances == 1 && !rng.one_in(4) {
+            if service.has_balancer && service.instances == 1 && !rng.one_in(4) {
                 service.beside = true;
                 service.singleton = rng.one_in(8);
                 service.policies.iter_mut().skip(2).for_each(|policy| policy.beside = rng.one_in(2));

@@ -20,8 +20,7 @@ impl Scenario {
             let first_gated = usize::from(!rng.one_in(3));
             service.policies[first_gated..].iter_mut().for_each(|policy| add_gates(&mut rng, policy));
             if first_gated == 1 {
-                self.items
-                    .push((rng.between(8000, 25_000), Item::SetPolicy { service: number, policy: 1 }));
+                self.items.push((rng.between(8000, 25_000), Item::SetPolicy { service: number, policy: 1 }));
             }
             for release in &mut service.releases {
                 release.defect.take_if(|_| rng.one_in(2));
@@ -32,8 +31,7 @@ impl Scenario {
         let mut at = FIRST_PUSH + 2000;
         while at < end {
             at += rng.below(max_gap);
-            self.items
-                .push((at, Item::Gates { action: Action::draw(&mut rng), seed: rng.below(1 << 32) }));
+            self.items.push((at, Item::Gates { action: Action::draw(&mut rng), seed: rng.below(1 << 32) }));
         }
         for _ in 0..rng.between(2, 7) {
             let item = self.draw_extra(&mut rng);
@@ -52,10 +50,8 @@ impl Scenario {
         let max_gap = *rng.pick(&[500, 4000, 20_000]);
         for _ in 0..rng.between(1, 5) {
             at += rng.below(max_gap);
-            self.items.push((
-                at,
-                Item::Gates { action: Action::draw_incident(rng), seed: rng.below(1 << 32) },
-            ));
+            self.items
+                .push((at, Item::Gates { action: Action::draw_incident(rng), seed: rng.below(1 << 32) }));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{HostNo, ServiceNo, coverage::labels, gates::Action};
+use crate::{HostIndex, ServiceIndex, coverage::labels, gates::Action};
 
 /// A duration in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,65 +25,65 @@ impl fmt::Display for Millis {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Item {
     /// CI pushes a release.
-    Push { service: ServiceNo, release: usize },
+    Push { service: ServiceIndex, release: usize },
     /// CI pushes a release to these services at once.
-    Deploy { services: Vec<ServiceNo>, release: usize, downtime: bool },
+    Deploy { services: Vec<ServiceIndex>, release: usize, downtime: bool },
     /// An operator ends the wait of a contract.
-    Contract { service: ServiceNo },
+    Contract { service: ServiceIndex },
     /// An operator restores the database of the previous release, and runs `schema set`.
-    Restore { service: ServiceNo },
+    Restore { service: ServiceIndex },
     /// CI repeats its last push.
-    PushAgain { service: ServiceNo },
+    PushAgain { service: ServiceIndex },
     /// An operator rolls back.
-    Rollback { service: ServiceNo },
+    Rollback { service: ServiceIndex },
     /// Two operators read the same status. One rolls back; the other one rolls back too, or aborts.
-    Race { service: ServiceNo, abort: bool },
+    Race { service: ServiceIndex, abort: bool },
     /// The channel is read. It names this release, or shows an error page.
-    Channel { service: ServiceNo, release: Option<usize> },
+    Channel { service: ServiceIndex, release: Option<usize> },
     /// An operator stops a service.
-    Stop { service: ServiceNo },
+    Stop { service: ServiceIndex },
     /// An operator starts it again.
-    Start { service: ServiceNo },
+    Start { service: ServiceIndex },
     /// An operator drains all services of a host.
-    DrainHost { host: HostNo },
+    DrainHost { host: HostIndex },
     /// An operator restarts.
-    Restart { service: ServiceNo },
+    Restart { service: ServiceIndex },
     /// An operator sets a secret of these services. A wrong value makes processes exit.
-    Secrets { services: Vec<ServiceNo>, stage: bool, wrong: bool },
+    Secrets { services: Vec<ServiceIndex>, stage: bool, wrong: bool },
     /// An operator removes a secret.
-    UnsetSecret { service: ServiceNo, stage: bool },
+    UnsetSecret { service: ServiceIndex, stage: bool },
     /// An operator grants a host the secrets, or revokes them.
-    GrantSecrets { service: ServiceNo, host: HostNo, revoke: bool },
+    GrantSecrets { service: ServiceIndex, host: HostIndex, revoke: bool },
     /// An operator rolls back with the staged secrets.
-    RollBackWithSecrets { service: ServiceNo },
+    RollBackWithSecrets { service: ServiceIndex },
     /// `rollback --urgent`, with the services that share the database.
-    UrgentRollback { service: ServiceNo },
+    UrgentRollback { service: ServiceIndex },
     /// An operator pauses.
-    Pause { service: ServiceNo },
+    Pause { service: ServiceIndex },
     /// An operator resumes.
-    Resume { service: ServiceNo },
+    Resume { service: ServiceIndex },
     /// An operator aborts.
-    Abort { service: ServiceNo, leave: bool },
+    Abort { service: ServiceIndex, leave: bool },
     /// An operator sets another policy.
-    SetPolicy { service: ServiceNo, policy: usize },
+    SetPolicy { service: ServiceIndex, policy: usize },
     /// An operator breaks the slot of a host, dead or alive.
-    BreakSlot { service: ServiceNo, host: HostNo },
+    BreakSlot { service: ServiceIndex, host: HostIndex },
     /// An operator breaks the migration lock, and with `again` retries the migration.
-    BreakMigrationLock { service: ServiceNo, again: bool },
+    BreakMigrationLock { service: ServiceIndex, again: bool },
     /// An operator excludes a host from the capacity.
-    Exclude { service: ServiceNo, host: HostNo },
+    Exclude { service: ServiceIndex, host: HostIndex },
     /// An operator includes it again.
-    Include { service: ServiceNo, host: HostNo },
+    Include { service: ServiceIndex, host: HostIndex },
     /// An operator drains a host.
-    Drain { service: ServiceNo, host: HostNo },
+    Drain { service: ServiceIndex, host: HostIndex },
     /// An operator admits it again.
-    Admit { service: ServiceNo, host: HostNo },
+    Admit { service: ServiceIndex, host: HostIndex },
     /// An operator resolves a migration as succeeded, failed or to be retried.
-    Resolve { service: ServiceNo, verdict: u8 },
+    Resolve { service: ServiceIndex, verdict: u8 },
     /// An operator lifts all quarantines.
-    Unquarantine { service: ServiceNo },
+    Unquarantine { service: ServiceIndex },
     /// An operator removes a host that is permanently down.
-    Remove { host: HostNo },
+    Remove { host: HostIndex },
     /// Operators act on gates. The seed chooses the details.
     Gates { action: Action, seed: u64 },
     /// An event of `--advice`.
@@ -93,73 +93,73 @@ pub(crate) enum Item {
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
-    AgentDies { host: HostNo, down: Millis },
+    AgentDies { host: HostIndex, down: Millis },
     /// An agent dies after this many more effects.
-    AgentDiesAt { host: HostNo, effects: u32, down: Millis },
+    AgentDiesAt { host: HostIndex, effects: u32, down: Millis },
     /// A keeper dies.
-    KeeperDies { service: ServiceNo, host: HostNo },
+    KeeperDies { service: ServiceIndex, host: HostIndex },
     /// A host loses power, and comes back.
-    PowerLost { host: HostNo, down: Millis },
+    PowerLost { host: HostIndex, down: Millis },
     /// An agent is frozen.
-    AgentFrozen { host: HostNo, length: Millis },
+    AgentFrozen { host: HostIndex, length: Millis },
     /// A whole host is frozen.
-    HostFrozen { host: HostNo, length: Millis },
+    HostFrozen { host: HostIndex, length: Millis },
     /// A machine is terminated, and the cloud reports that later.
-    Terminated { host: HostNo, reported_after: Millis },
+    Terminated { host: HostIndex, reported_after: Millis },
     /// A machine disappears, and the cloud never reports it.
-    Vanished { host: HostNo },
+    Vanished { host: HostIndex },
     /// A machine is rebuilt with its old name and an empty disk. An operator removes the old one later.
-    Rebuilt { host: HostNo, down: Millis, removed: Millis },
+    Rebuilt { host: HostIndex, down: Millis, removed: Millis },
     /// The disk of an agent is full.
-    DiskFull { host: HostNo, length: Millis },
+    DiskFull { host: HostIndex, length: Millis },
     /// A host can neither send nor receive.
-    CutOff { host: HostNo, length: Millis },
+    CutOff { host: HostIndex, length: Millis },
     /// A host cannot receive.
-    InboundLost { host: HostNo, length: Millis },
+    InboundLost { host: HostIndex, length: Millis },
     /// A host cannot send.
-    OutboundLost { host: HostNo, length: Millis },
+    OutboundLost { host: HostIndex, length: Millis },
     /// Two hosts cannot reach each other.
-    LinkDown { one: HostNo, other: HostNo, length: Millis },
+    LinkDown { one: HostIndex, other: HostIndex, length: Millis },
     /// The hosts in this bit set are partitioned from the others.
     Split { side: u16, length: Millis },
     /// A host follows a stale member. Its agent restarts meanwhile, and so forgets any newer state.
-    Behind { host: HostNo, restarts: Millis, length: Millis },
+    Behind { host: HostIndex, restarts: Millis, length: Millis },
     /// Another host leads; the old leader does not know it for a while.
     LeaderChange { unaware: Millis },
     /// A host receives committed entries late.
-    Lagging { host: HostNo, length: Millis },
+    Lagging { host: HostIndex, length: Millis },
     /// The balancer throttles calls.
-    Throttled { service: ServiceNo, length: Millis },
+    Throttled { service: ServiceIndex, length: Millis },
     /// The balancer answers slowly.
-    Slow { service: ServiceNo, length: Millis },
+    Slow { service: ServiceIndex, length: Millis },
     /// The balancer executes calls, but its responses are lost.
-    AnswersLost { service: ServiceNo, length: Millis },
+    AnswersLost { service: ServiceIndex, length: Millis },
     /// The balancer reports outdated health.
-    Stale { service: ServiceNo, by: Millis, length: Millis },
+    Stale { service: ServiceIndex, by: Millis, length: Millis },
     /// The balancer registers late.
-    RegistersLate { service: ServiceNo, by: Millis, length: Millis },
+    RegistersLate { service: ServiceIndex, by: Millis, length: Millis },
     /// The balancer drains slowly.
-    DrainsLong { service: ServiceNo, drain: Millis, length: Millis },
+    DrainsLong { service: ServiceIndex, drain: Millis, length: Millis },
     /// The balancer loses a registration.
-    LosesTarget { service: ServiceNo, host: HostNo },
+    LosesTarget { service: ServiceIndex, host: HostIndex },
     /// The store of a host finds nothing new.
-    StoreEmpty { host: HostNo, length: Millis },
+    StoreEmpty { host: HostIndex, length: Millis },
     /// The store of a host is slow.
-    StoreSlow { host: HostNo, length: Millis },
+    StoreSlow { host: HostIndex, length: Millis },
     /// A host loses the releases that it does not run.
-    StoreLoses { service: ServiceNo, host: HostNo },
+    StoreLoses { service: ServiceIndex, host: HostIndex },
     /// An agent restarts with a wrong port for the service, and again when that is fixed.
-    Misconfigured { service: ServiceNo, host: HostNo, length: Millis },
+    Misconfigured { service: ServiceIndex, host: HostIndex, length: Millis },
     /// A host's staged releases are corrupted, which it detects when it starts one.
-    StoreCorrupted { service: ServiceNo, host: HostNo },
+    StoreCorrupted { service: ServiceIndex, host: HostIndex },
     /// A host cannot run its health probe.
-    CannotProbe { service: ServiceNo, host: HostNo, length: Millis },
+    CannotProbe { service: ServiceIndex, host: HostIndex, length: Millis },
     /// A service's process is killed from outside.
-    Killed { service: ServiceNo, host: HostNo },
+    Killed { service: ServiceIndex, host: HostIndex },
     /// A keeper dies, and loses its record and its processes.
-    RecordLost { service: ServiceNo, host: HostNo },
+    RecordLost { service: ServiceIndex, host: HostIndex },
     /// A fault that hits the next host to begin this work, after a delay.
-    During { work: Work, service: ServiceNo, after: Millis, disruption: Disruption },
+    During { work: Work, service: ServiceIndex, after: Millis, disruption: Disruption },
 }
 
 /// The work that triggers a fault.
@@ -196,7 +196,7 @@ pub(crate) const ARMED_FOR_MS: u64 = 30_000;
 impl Disruption {
     /// The item that applies this fault to a host.
     #[must_use]
-    pub(crate) fn of(self, work: Work, service: ServiceNo, host: HostNo) -> Item {
+    pub(crate) fn of(self, work: Work, service: ServiceIndex, host: HostIndex) -> Item {
         match self {
             Self::AgentDies(down) => Item::AgentDies { host, down },
             Self::KeeperDies => Item::KeeperDies { service, host },

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::definition::{Definition, JobDefinition, Schedule};
 
 use super::{Item, Millis, Scenario, definitions};
-use crate::{Rng, HostNo, ServiceNo};
+use crate::{HostIndex, Rng, ServiceIndex};
 
 const JOBS: [&str; 2] = ["invoices", "cleanup"];
 /// In milliseconds. They are shorter than cron's minute, so that more runs meet a fault.
@@ -16,13 +16,13 @@ const CLOCK_ERRORS: [i64; 7] = [0, 5_000, -5_000, 50_000, -50_000, 36_000_000, -
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum JobEvent {
     /// `run --job`.
-    Run { service: ServiceNo, job: &'static str },
+    Run { service: ServiceIndex, job: &'static str },
     /// An operator breaks the locks of a service's jobs, without checking their hosts.
-    BreakLocks { service: ServiceNo },
+    BreakLocks { service: ServiceIndex },
     /// A wall clock is set to be wrong by so many milliseconds. Without a host, all are.
-    SetClock { host: Option<HostNo>, error: i64 },
+    SetClock { host: Option<HostIndex>, error: i64 },
     /// An agent restarts with the opposite value of `jobs`.
-    ToggleOptOut { service: ServiceNo, host: HostNo },
+    ToggleOptOut { service: ServiceIndex, host: HostIndex },
     /// `cluster recover`, from a replica that lacks the last entries on jobs.
     Recover,
 }

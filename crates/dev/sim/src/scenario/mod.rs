@@ -19,9 +19,11 @@ use model::{Policy, Release, Schema};
 
 pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
-pub(crate) use self::item::{ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label};
+pub(crate) use self::item::{
+    ARMED_FOR_MS, DISRUPTIONS, Disruption, ITEMS, Item, Millis, Work, disruption_label, item_label,
+};
 pub(crate) use self::jobs::JobEvent;
-use crate::{SimTime, HostNo, ServiceNo};
+use crate::{HostIndex, ServiceIndex, SimTime};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Scenario {
@@ -48,7 +50,7 @@ pub(crate) struct Scenario {
 pub(crate) struct Service {
     pub(crate) name: &'static str,
     /// Behind a balancer.
-    pub(crate) headful: bool,
+    pub(crate) has_balancer: bool,
     /// Most hosts have a second port for it.
     pub(crate) beside: bool,
     pub(crate) beside_fallback: bool,
@@ -79,7 +81,7 @@ pub(crate) struct ReleaseSpec {
     /// The time from its start until it is healthy.
     pub(crate) healthy_after: Millis,
     /// Its defect, and the affected host. `None` means every host.
-    pub(crate) defect: Option<(Defect, Option<HostNo>)>,
+    pub(crate) defect: Option<(Defect, Option<HostIndex>)>,
     pub(crate) ignores_sigterm: bool,
     /// Its `[schema]`.
     pub(crate) schema: Option<Schema>,
@@ -111,7 +113,7 @@ pub(crate) struct Migration {
     /// Its exit code.
     pub(crate) code: i32,
     /// The only host to which this applies. On the others, it succeeds at once.
-    pub(crate) only: Option<HostNo>,
+    pub(crate) only: Option<HostIndex>,
 }
 
 /// The parameters of the randomness during a run.
@@ -154,13 +156,13 @@ impl ReleaseSpec {
     }
 
     #[must_use]
-    pub(crate) fn defect_on(&self, host: HostNo) -> Option<Defect> {
+    pub(crate) fn defect_on(&self, host: HostIndex) -> Option<Defect> {
         self.defect.filter(|(_, only)| only.is_none_or(|only| only == host)).map(|(defect, _)| defect)
     }
 
     /// The duration and exit code of its migration on this host.
     #[must_use]
-    pub(crate) fn migrates_on(&self, host: HostNo) -> (Millis, i32) {
+    pub(crate) fn migrates_on(&self, host: HostIndex) -> (Millis, i32) {
         match self.migration {
             Some(migration) if migration.only.is_none_or(|only| only == host) => {
                 (migration.takes, migration.code)
@@ -179,7 +181,7 @@ impl ReleaseSpec {
 
     /// Whether it works on this host, which must therefore never cause its quarantine.
     #[must_use]
-    pub(crate) fn is_good_on(&self, host: HostNo, policy: &Policy) -> bool {
+    pub(crate) fn is_good_on(&self, host: HostIndex, policy: &Policy) -> bool {
         let (takes, code) = self.migrates_on(host);
         self.defect_on(host).is_none()
             && code == 0
@@ -204,18 +206,18 @@ impl Scenario {
 
     /// The services on the database of `service`, including itself.
     #[must_use]
-    pub(crate) fn sharing(&self, service: ServiceNo) -> Range<ServiceNo> {
+    pub(crate) fn sharing(&self, service: ServiceIndex) -> Range<ServiceIndex> {
         if self.database.is_some() { 0..self.services.len() } else { service..service + 1 }
     }
 
     /// Whether the host has `before_migrate` for the service.
     #[must_use]
-    pub(crate) fn backs_up(&self, host: HostNo, service: ServiceNo) -> bool {
+    pub(crate) fn backs_up(&self, host: HostIndex, service: ServiceIndex) -> bool {
         self.database.as_ref().is_some_and(|database| database.backup_hosts.contains(&(host % 2, service)))
     }
 
     #[must_use]
-    pub(crate) fn service(&self, service: ServiceNo) -> &Service {
+    pub(crate) fn service(&self, service: ServiceIndex) -> &Service {
         &self.services[service]
     }
 }

@@ -21,7 +21,7 @@ use super::{
     scenario::{Flaw, SystemNo, number},
     service::Driver,
 };
-use crate::HostNo;
+use crate::HostIndex;
 
 pub(super) const ACTIVATE: Duration = Duration::from_secs(3);
 const CONFIRM: Duration = Duration::from_secs(5);
@@ -42,7 +42,7 @@ pub(super) struct Agent {
 }
 
 impl World {
-    pub(super) fn start_agent(&mut self, host: HostNo) {
+    pub(super) fn start_agent(&mut self, host: HostIndex) {
         let node = &self.nodes[host];
         // A system that cannot be activated boots into emergency mode.
         let is_broken = match self.flaw(host) {
@@ -77,13 +77,18 @@ impl World {
         self.enrol(host);
     }
 
-    pub(super) fn kill_agent(&mut self, host: HostNo) {
+    pub(super) fn kill_agent(&mut self, host: HostIndex) {
         self.nodes[host].agent = None;
         self.cluster.leader.take_if(|(leader, _)| *leader == host);
     }
 
     /// Runs `task` later, unless the agent ends first.
-    pub(super) fn schedule_in_run(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn schedule_in_run(
+        &mut self,
+        host: HostIndex,
+        ms: u64,
+        task: impl FnOnce(&mut Self) + 'static,
+    ) {
         let current = move |world: &Self| world.nodes[host].agent.as_ref().map(|agent| agent.run);
         let Some(run) = current(self) else { return };
         self.schedule(ms, move |world| {
@@ -93,14 +98,14 @@ impl World {
         });
     }
 
-    fn update_agent(&mut self, host: HostNo, update: impl FnOnce(&mut Agent)) {
+    fn update_agent(&mut self, host: HostIndex, update: impl FnOnce(&mut Agent)) {
         if let Some(agent) = &mut self.nodes[host].agent {
             update(agent);
             self.wake_agent(host);
         }
     }
 
-    fn enrol(&mut self, host: HostNo) {
+    fn enrol(&mut self, host: HostIndex) {
         let Some(agent) = self.nodes[host].agent.as_mut().filter(|agent| !agent.is_enrolling) else { return };
         agent.is_enrolling = true;
         let declaration = Declaration {
@@ -132,7 +137,7 @@ impl World {
         });
     }
 
-    pub(super) fn send_assignment(&mut self, host: HostNo) {
+    pub(super) fn send_assignment(&mut self, host: HostIndex) {
         let is_behind = |agent: &Agent| agent.is_enrolled && agent.assignment.revision < self.fleet.revision;
         if self.nodes[host].agent.as_ref().is_some_and(is_behind) && self.reaches_leader(host) {
             let assignment = self.fleet.assignment(&self.cluster.names[host]);
@@ -141,7 +146,7 @@ impl World {
         }
     }
 
-    fn assign(&mut self, host: HostNo, assignment: Assignment) {
+    fn assign(&mut self, host: HostIndex, assignment: Assignment) {
         let revision = assignment.revision;
         let Some(agent) = self.nodes[host].agent.as_mut().filter(|it| it.assignment.revision < revision)
         else {
@@ -170,7 +175,7 @@ impl World {
         self.update_agent(host, |agent| agent.assignment = assignment);
     }
 
-    fn stage(&mut self, host: HostNo, release: &Release) {
+    fn stage(&mut self, host: HostIndex, release: &Release) {
         let verdict = self.scenario.system_of(release, host).map_or(Verdict::Unnamed, |system| {
             self.verify(system)
                 .map_or_else(Verdict::Refused, |()| Verdict::Ready { system: system.to_string() })
@@ -191,14 +196,14 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn wake_agent(&mut self, host: HostNo) {
+    pub(super) fn wake_agent(&mut self, host: HostIndex) {
         if self.nodes[host].agent.as_mut().is_some_and(|agent| !std::mem::replace(&mut agent.is_woken, true))
         {
             self.schedule_in_run(host, 10, move |world| world.step_agent(host));
         }
     }
 
-    pub(super) fn step_agent(&mut self, host: HostNo) {
+    pub(super) fn step_agent(&mut self, host: HostIndex) {
         let now = self.now(host);
         let node = &mut self.nodes[host];
         let Some(agent) = &mut node.agent else { return };
@@ -230,7 +235,7 @@ impl World {
         }
     }
 
-    fn perform_effect(&mut self, host: HostNo, effect: Effect) {
+    fn perform_effect(&mut self, host: HostIndex, effect: Effect) {
         match effect {
             Effect::Persist(ledger) => {
                 self.check_ledger(host, &ledger);
@@ -270,7 +275,7 @@ impl World {
         }
     }
 
-    fn prepare(&mut self, host: HostNo, goal: Goal) -> Result<Option<Plan>, String> {
+    fn prepare(&mut self, host: HostIndex, goal: Goal) -> Result<Option<Plan>, String> {
         let is_script = self.scenario.kind == Kind::Script;
         let running = self.nodes[host].running;
         let (method, new) = match goal {
@@ -300,7 +305,7 @@ impl World {
     }
 
     /// A witness always exists: a peer, or the waiting command line.
-    fn witness(&self, host: HostNo) -> Result<(), String> {
+    fn witness(&self, host: HostIndex) -> Result<(), String> {
         let is_early = self.nodes[host].open_trial().is_some_and(|trial| trial.stage == Stage::Confirming);
         let passes = match self.flaw(host) {
             Some(Flaw::LockedOut) => false,
@@ -310,7 +315,7 @@ impl World {
         passes.then_some(()).ok_or_else(|| "no connection".into())
     }
 
-    fn ask_witness(&mut self, host: HostNo, fence: Fence, step: u32) {
+    fn ask_witness(&mut self, host: HostIndex, fence: Fence, step: u32) {
         let result = self.witness(host);
         let delay = self.latency();
         let node = &mut self.nodes[host];

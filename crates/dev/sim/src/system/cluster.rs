@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::World;
-use crate::{SimTime, HostNo, gates::Moment};
+use crate::{HostIndex, SimTime, gates::Moment};
 
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 /// The interval of status reports and deadline checks, in milliseconds.
@@ -21,8 +21,8 @@ const BATCH: u64 = 150;
 #[derive(Default)]
 pub(super) struct Cluster {
     pub(super) names: Vec<HostId>,
-    pub(super) voters: Vec<HostNo>,
-    pub(super) leader: Option<(HostNo, Sightings)>,
+    pub(super) voters: Vec<HostIndex>,
+    pub(super) leader: Option<(HostIndex, Sightings)>,
     pub(super) holds: Vec<Hold>,
     /// The last plan had nothing to propose.
     pub(super) is_idle: bool,
@@ -39,18 +39,18 @@ impl Cluster {
 }
 
 impl World {
-    fn can_lead(&self, host: HostNo) -> bool {
+    fn can_lead(&self, host: HostIndex) -> bool {
         let voters = &self.cluster.voters;
         let connected = voters.iter().filter(|voter| self.is_connected(**voter)).count();
         self.nodes[host].agent.is_some()
             && (voters.len() == 1 || self.is_connected(host) && voters.len() < 2 * connected)
     }
 
-    pub(super) fn leader(&self) -> Option<HostNo> {
+    pub(super) fn leader(&self) -> Option<HostIndex> {
         self.cluster.leader.as_ref().map(|(host, _)| *host).filter(|host| self.can_lead(*host))
     }
 
-    pub(super) fn reaches_leader(&self, host: HostNo) -> bool {
+    pub(super) fn reaches_leader(&self, host: HostIndex) -> bool {
         self.leader()
             .is_some_and(|leader| leader == host || self.is_connected(host) && self.is_connected(leader))
     }
@@ -58,7 +58,7 @@ impl World {
     pub(super) fn tick(&mut self) {
         let now = Timestamp(self.at);
         if self.leader().is_none() {
-            let candidates: Vec<HostNo> =
+            let candidates: Vec<HostIndex> =
                 self.cluster.voters.iter().copied().filter(|it| self.can_lead(*it)).collect();
             let elected = (!candidates.is_empty()).then(|| *self.rng.pick(&candidates));
             self.cluster.leader = elected.map(|host| (host, Sightings::new(SILENT_AFTER, now)));
@@ -92,7 +92,7 @@ impl World {
     /// Proposes until the fleet answers. A proposal on its way can outlive its agent.
     pub(super) fn propose(
         &mut self,
-        host: HostNo,
+        host: HostIndex,
         act: Act,
         answered: impl FnOnce(&mut Self, bool) + 'static,
     ) {

@@ -45,7 +45,9 @@ impl World {
             let action = Action::draw_incident(&mut self.rng);
             self.schedule(after, move |world| world.act_on_gates(action));
         }
-        self.schedule(NOISY_FOR, |world| world.gates.iter_mut().for_each(|gates| gates.sources.faults_ended = true));
+        self.schedule(NOISY_FOR, |world| {
+            world.gates.iter_mut().for_each(|gates| gates.sources.faults_ended = true)
+        });
     }
 
     pub(super) fn act_on_gates(&mut self, action: Action) {

@@ -11,7 +11,7 @@ use super::{
     agent::ACTIVATE,
     scenario::{Flaw, SystemNo, number},
 };
-use crate::{HostNo, scenario::ms};
+use crate::{HostIndex, scenario::ms};
 
 pub(super) struct GuardProcess {
     guard: Guard,
@@ -24,7 +24,7 @@ fn failed(reason: &str) -> ActionResult {
 }
 
 impl World {
-    pub(super) fn start_guard(&mut self, host: HostNo) {
+    pub(super) fn start_guard(&mut self, host: HostIndex) {
         let node = &mut self.nodes[host];
         if let Some(trial) = node.open_trial().filter(|_| node.guard.is_none()) {
             node.guard = Some(GuardProcess { guard: Guard::new(trial.clone()), action: None });
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    pub(super) fn step_guard(&mut self, host: HostNo, result: Option<ActionResult>) {
+    pub(super) fn step_guard(&mut self, host: HostIndex, result: Option<ActionResult>) {
         let now = self.now(host);
         let node = &mut self.nodes[host];
         let Some(process) = node.guard.as_mut().filter(|it| it.action.is_none() || result.is_some()) else {
@@ -60,7 +60,7 @@ impl World {
     }
 
     /// Runs `task` later, unless the guard dies first.
-    fn schedule_in_action(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    fn schedule_in_action(&mut self, host: HostIndex, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
         let current = move |world: &Self| world.nodes[host].guard.as_ref().and_then(|guard| guard.action);
         let Some(action) = current(self) else { return };
         self.schedule(ms, move |world| {
@@ -70,7 +70,7 @@ impl World {
         });
     }
 
-    fn perform(&mut self, host: HostNo, action: &Action) {
+    fn perform(&mut self, host: HostIndex, action: &Action) {
         let Some(trial) = self.nodes[host].trial.clone() else { return };
         self.check_action(host, &trial, action);
         let mut delay = self.rng.between(10, 300);
@@ -108,7 +108,7 @@ impl World {
         self.schedule_in_action(host, delay, move |world| world.step_guard(host, Some(result)));
     }
 
-    fn activate(&mut self, host: HostNo, system: SystemNo) -> ActionResult {
+    fn activate(&mut self, host: HostIndex, system: SystemNo) -> ActionResult {
         let is_script = self.scenario.kind == Kind::Script;
         if is_script {
             self.nodes[host].default = system;
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    pub(super) fn needs_reboot(&self, host: HostNo, system: SystemNo) -> bool {
+    pub(super) fn needs_reboot(&self, host: HostIndex, system: SystemNo) -> bool {
         self.nodes[host].kernel != self.scenario.systems[system].kernel
     }
 }

@@ -28,10 +28,10 @@ use self::{
     scenario::{Crash, Scenario},
 };
 use crate::{
-    SimTime, Rng, Coverage,
+    Coverage, Rng, SimTime,
     coverage::Group,
     gates::Gates,
-    world::{Violation, RunResult},
+    world::{RunResult, Violation},
 };
 
 /// A run with more events is in a loop that takes no time.

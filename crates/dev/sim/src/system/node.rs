@@ -16,7 +16,7 @@ use super::{
     scenario::{Crash, Flaw, SystemNo},
     service::Service,
 };
-use crate::{SimTime, HostNo};
+use crate::{HostIndex, SimTime};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Power {
@@ -61,12 +61,12 @@ impl Node {
     }
 }
 
-pub(super) fn host_number(host: &HostId) -> HostNo {
+pub(super) fn host_number(host: &HostId) -> HostIndex {
     host.as_str()[1..].parse().expect("the host name should end in a number")
 }
 
 impl World {
-    pub(super) fn add_node(&mut self, image: SystemNo) -> HostNo {
+    pub(super) fn add_node(&mut self, image: SystemNo) -> HostIndex {
         let host = self.nodes.len();
         let services = self.scenario.services.iter().map(|_| Service::default()).collect();
         self.nodes.push(Node { default: image, services, ..Node::default() });
@@ -76,20 +76,20 @@ impl World {
     }
 
     /// The host's boot-time clock.
-    pub(super) fn now(&self, host: HostNo) -> Timestamp {
+    pub(super) fn now(&self, host: HostIndex) -> Timestamp {
         Timestamp(self.at - self.nodes[host].booted_at)
     }
 
-    pub(super) fn flaw_of(&self, host: HostNo, system: SystemNo) -> Option<Flaw> {
+    pub(super) fn flaw_of(&self, host: HostIndex, system: SystemNo) -> Option<Flaw> {
         self.scenario.systems[system].flaw.filter(|_| !self.nodes[host].repaired.contains(&system))
     }
 
-    pub(super) fn flaw(&self, host: HostNo) -> Option<Flaw> {
+    pub(super) fn flaw(&self, host: HostIndex) -> Option<Flaw> {
         self.flaw_of(host, self.nodes[host].running)
     }
 
     /// Whether its agent runs and has a network.
-    pub(super) fn is_connected(&self, host: HostNo) -> bool {
+    pub(super) fn is_connected(&self, host: HostIndex) -> bool {
         let node = &self.nodes[host];
         node.agent.is_some()
             && node.cut_off_until <= self.at
@@ -98,7 +98,12 @@ impl World {
     }
 
     /// Runs `task` later, unless the machine goes down first.
-    pub(super) fn schedule_in_boot(&mut self, host: HostNo, ms: u64, task: impl FnOnce(&mut Self) + 'static) {
+    pub(super) fn schedule_in_boot(
+        &mut self,
+        host: HostIndex,
+        ms: u64,
+        task: impl FnOnce(&mut Self) + 'static,
+    ) {
         let boot = self.nodes[host].booted_at;
         self.schedule(ms, move |world| {
             if (world.nodes[host].power, world.nodes[host].booted_at) == (Power::Up, boot) {
@@ -107,7 +112,7 @@ impl World {
         });
     }
 
-    pub(super) fn power_off(&mut self, host: HostNo, power: Power) {
+    pub(super) fn power_off(&mut self, host: HostIndex, power: Power) {
         self.trace(|| format!("h{host} is {power:?}"));
         self.kill_agent(host);
         let node = &mut self.nodes[host];
@@ -116,13 +121,13 @@ impl World {
         node.services.iter_mut().for_each(Service::lose_processes);
     }
 
-    pub(super) fn reboot(&mut self, host: HostNo) {
+    pub(super) fn reboot(&mut self, host: HostIndex) {
         self.power_off(host, Power::Booting);
         let delay = self.rng.between(1000, 5000);
         self.schedule(delay, move |world| world.boot(host));
     }
 
-    fn boot(&mut self, host: HostNo) {
+    fn boot(&mut self, host: HostIndex) {
         let node = &mut self.nodes[host];
         if node.power != Power::Booting {
             return;
@@ -146,7 +151,7 @@ impl World {
         self.schedule_in_boot(host, agent, move |world| world.start_agent(host));
     }
 
-    pub(super) fn switch(&mut self, host: HostNo, system: SystemNo) {
+    pub(super) fn switch(&mut self, host: HostIndex, system: SystemNo) {
         let spec = self.scenario.systems[system];
         self.trace(|| format!("h{host} runs system {system}: {spec:?}"));
         self.nodes[host].running = system;
@@ -157,7 +162,7 @@ impl World {
         }
     }
 
-    fn hang(&mut self, host: HostNo) {
+    fn hang(&mut self, host: HostIndex) {
         self.check_loss(host);
         self.power_off(host, Power::Hung);
         let noticed = self.rng.between(2000, 50_000);
@@ -165,7 +170,7 @@ impl World {
     }
 
     /// Follows each durable write of a system change. The caller must check that its process has survived.
-    pub(super) fn after_write(&mut self, host: HostNo) {
+    pub(super) fn after_write(&mut self, host: HostIndex) {
         let Some((left, crash)) = self.crashes.last_mut() else { return };
         if let Some(fewer) = left.checked_sub(1) {
             *left = fewer;
@@ -176,7 +181,7 @@ impl World {
         }
     }
 
-    pub(super) fn crash(&mut self, host: HostNo, crash: Crash) {
+    pub(super) fn crash(&mut self, host: HostIndex, crash: Crash) {
         if self.nodes[host].power != Power::Up {
             return;
         }

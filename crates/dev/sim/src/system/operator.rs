@@ -15,7 +15,7 @@ use super::{
     scenario::{Crash, NEW_IMAGE, OLD_IMAGE, draw_policy, release},
 };
 use crate::{
-    SimTime, HostNo,
+    HostIndex, SimTime,
     gates::{self, Action},
 };
 
@@ -92,7 +92,8 @@ impl World {
         self.push(&ServiceName::system(), release);
         self.settle(self.at, |world| {
             let last = world.scenario.systems.len() - 1;
-            let has_converged = world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
+            let has_converged =
+                world.nodes.iter().all(|it| it.power == Power::Terminated || it.default == last);
             world.require(has_converged, "settles", || "a good release did not reach every host".into());
             world.is_done = true;
         });
@@ -180,7 +181,7 @@ impl World {
         }
     }
 
-    fn drift(&mut self, host: HostNo) {
+    fn drift(&mut self, host: HostIndex) {
         let is_granted =
             self.fleet.hosts.get(&self.cluster.names[host]).is_some_and(|it| it.system_change().is_some());
         if self.nodes[host].power == Power::Up && !is_granted {
@@ -192,7 +193,7 @@ impl World {
     }
 
     /// Auto Scaling terminates the host and starts another one, if the cluster can record that.
-    fn replace(&mut self, host: HostNo) -> bool {
+    fn replace(&mut self, host: HostIndex) -> bool {
         let voters = &self.cluster.voters;
         let others = voters.iter().filter(|voter| **voter != host && self.is_connected(**voter)).count();
         if 2 * others <= voters.len()
@@ -210,13 +211,13 @@ impl World {
     }
 
     /// Replaces or resets a machine that hangs.
-    pub(super) fn rescue(&mut self, host: HostNo) {
+    pub(super) fn rescue(&mut self, host: HostIndex) {
         if self.nodes[host].power == Power::Hung && (self.rng.one_in(3) || !self.replace(host)) {
             self.repair(host);
         }
     }
 
-    fn repair(&mut self, host: HostNo) {
+    fn repair(&mut self, host: HostIndex) {
         self.trace(|| format!("h{host} is repaired at its console"));
         let node = &mut self.nodes[host];
         node.repaired.push(node.default);
@@ -284,7 +285,8 @@ impl World {
     fn remedies(&mut self) -> Vec<(ServiceName, Request)> {
         let mut requests = Vec::new();
         for (name, service) in &self.fleet.services {
-            let drained = self.fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
+            let drained =
+                self.fleet.declaring(name).filter(|(_, host_service)| host_service.parked.is_some());
             requests.extend(drained.map(|(host, _)| (name.clone(), Request::Admit { host: host.clone() })));
             requests.extend(service.stopped.iter().map(|_| (name.clone(), Request::Start)));
             let Some(active) = service.active() else { continue };
@@ -294,9 +296,9 @@ impl World {
                     Request::ResolveMigration { release: target.id.clone(), verdict: Verdict::Succeeded }
                 }
                 RolloutPhase::Halted { .. } if self.rng.one_in(4) => Request::Resume,
-                RolloutPhase::Halted { .. } => Request::Abort {
-                    leave: (name.is_system() || active.goes_back()) && self.rng.one_in(4),
-                },
+                RolloutPhase::Halted { .. } => {
+                    Request::Abort { leave: (name.is_system() || active.goes_back()) && self.rng.one_in(4) }
+                }
                 _ if active.paused.is_some() && self.rng.one_in(4) => Request::Resume,
                 _ => continue,
             };
@@ -316,7 +318,7 @@ impl World {
     }
 
     fn is_fleet_idle(&self) -> bool {
-        let is_host_idle = |host: HostNo| {
+        let is_host_idle = |host: HostIndex| {
             let node = &self.nodes[host];
             let record = self.fleet.hosts.get(&self.cluster.names[host]);
             let mut services = record.iter().flat_map(|record| record.services.values());
@@ -333,6 +335,7 @@ impl World {
         self.cluster.is_idle
             && self.leader().is_some()
             && self.fleet.services.values().all(|service| service.active.is_none())
-            && (0..self.nodes.len()).all(|host| self.nodes[host].power == Power::Terminated || is_host_idle(host))
+            && (0..self.nodes.len())
+                .all(|host| self.nodes[host].power == Power::Terminated || is_host_idle(host))
     }
 }

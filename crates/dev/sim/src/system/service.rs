@@ -12,7 +12,7 @@ use model::{
 };
 
 use super::{World, scenario::Flaw};
-use crate::{SimTime, HostNo, ServiceNo};
+use crate::{HostIndex, ServiceIndex, SimTime};
 
 /// The balancer's deregistration delay, in milliseconds.
 const DRAIN: u64 = 200;
@@ -101,9 +101,9 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(number: ServiceNo, service: &Service) -> Self {
+    pub(super) fn new(number: ServiceIndex, service: &Service) -> Self {
         let setup = Setup {
-            headful: number == 0,
+            has_balancer: number == 0,
             probe: true,
             notifies_ready: false,
             instances: 1,
@@ -116,14 +116,14 @@ impl Driver {
 }
 
 impl World {
-    pub(super) fn is_healthy(&self, host: HostNo, service: ServiceNo) -> bool {
+    pub(super) fn is_healthy(&self, host: HostIndex, service: ServiceIndex) -> bool {
         let node = &self.nodes[host];
         let fails =
             self.flaw(host) == Some(Flaw::BreaksService) && service == node.running % node.services.len();
         node.services[service].process.is_some() && !fails
     }
 
-    pub(super) fn feed(&mut self, host: HostNo, service: ServiceNo, event: Event) {
+    pub(super) fn feed(&mut self, host: HostIndex, service: ServiceIndex, event: Event) {
         let now = self.now(host);
         let Some(agent) = &mut self.nodes[host].agent else { return };
         let driver = &mut agent.drivers[service];
@@ -159,7 +159,7 @@ impl World {
         }
     }
 
-    fn call(&mut self, host: HostNo, service: ServiceNo, effect: Effect) -> Option<Event> {
+    fn call(&mut self, host: HostIndex, service: ServiceIndex, effect: Effect) -> Option<Event> {
         let at = self.at;
         let is_healthy = self.is_healthy(host, service);
         let local = &mut self.nodes[host].services[service];
@@ -216,7 +216,7 @@ impl World {
         })
     }
 
-    fn report(&mut self, host: HostNo, service: ServiceNo, id: ReportId, report: Report) {
+    fn report(&mut self, host: HostIndex, service: ServiceIndex, id: ReportId, report: Report) {
         let name = self.scenario.services[service].clone();
         let began = self.at;
         let act = Act::Report { host: self.cluster.names[host].clone(), service: name, report };
@@ -227,7 +227,13 @@ impl World {
         });
     }
 
-    fn migrate(&mut self, host: HostNo, service: ServiceNo, fence: Fence, release: ReleaseId) -> Observation {
+    fn migrate(
+        &mut self,
+        host: HostIndex,
+        service: ServiceIndex,
+        fence: Fence,
+        release: ReleaseId,
+    ) -> Observation {
         match self.history.migrations.insert(release.clone(), fence) {
             Some(first) => self.require(first == fence, "P2", || format!("{release} migrates twice")),
             None => {

@@ -8,8 +8,8 @@ use model::{
     host::{Answer, Event, Host, Ledger},
 };
 
-use super::{Origin, SimEvent, Keeper, MAX_INSTANCES, World, jobs::JobAgent};
-use crate::{SimTime, HostNo, clock::Clock};
+use super::{Keeper, MAX_INSTANCES, Origin, SimEvent, World, jobs::JobAgent};
+use crate::{HostIndex, SimTime, clock::Clock};
 
 /// The time between a host's status reports to the leader.
 const SIGHTING_INTERVAL_MS: u64 = 1_000;
@@ -108,7 +108,8 @@ impl World {
     /// Adds a host that has not enrolled yet.
     pub(crate) fn add_host(&mut self) {
         let number = self.hosts.len();
-        let name: HostId = format!("h{number}").parse().unwrap_or_else(|_| unreachable!("the name should be valid"));
+        let name: HostId =
+            format!("h{number}").parse().unwrap_or_else(|_| unreachable!("the name should be valid"));
         let drift = self.scenario.noise.drift;
         let rate = self.rng.between(1000 - drift, 1000 + drift);
         let offset = self.rng.below(10_000_000);
@@ -150,7 +151,7 @@ impl World {
         self.schedule(after, SimEvent::Start { host: number });
     }
 
-    pub(super) fn start_agent(&mut self, host: HostNo) {
+    pub(super) fn start_agent(&mut self, host: HostIndex) {
         let node = &self.hosts[host];
         if node.agent.is_some() || !node.power || node.terminated {
             return;
@@ -190,7 +191,7 @@ impl World {
     }
 
     /// Kills a host's agent. Calls in flight continue.
-    pub(super) fn kill_agent(&mut self, host: HostNo) {
+    pub(super) fn kill_agent(&mut self, host: HostIndex) {
         if self.hosts[host].agent.take().is_some() {
             self.trace(|| format!("the agent of h{host} dies"));
             self.remove_leader(host);
@@ -198,21 +199,21 @@ impl World {
     }
 
     /// Retries a refused enrolment, because the previous host with this name may have been removed.
-    pub(super) fn retry_enrolment(&mut self, host: HostNo, run: u64) {
+    pub(super) fn retry_enrolment(&mut self, host: HostIndex, run: u64) {
         let node = &self.hosts[host];
         if node.runs == run && node.agent.as_ref().is_some_and(|agent| !agent.enrolling && !agent.enrolled) {
             self.enrol(host);
         }
     }
 
-    fn enrol(&mut self, host: HostNo) {
+    fn enrol(&mut self, host: HostIndex) {
         let config_errors = &self.hosts[host].config_errors;
         let declares =
             self.scenario.services.iter().zip(&self.services).enumerate().map(|(service, (spec, name))| {
                 let declaration = Declaration {
                     port: if config_errors[service] > 0 { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
-                    balancer: spec.headful.then(|| {
+                    balancer: spec.has_balancer.then(|| {
                         if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }.into()
                     }),
                     channel: None,
@@ -244,12 +245,12 @@ impl World {
     }
 
     /// The proposer id of the agent's current run.
-    fn proposer(&self, host: HostNo) -> String {
+    fn proposer(&self, host: HostIndex) -> String {
         format!("{}.{}", self.hosts[host].name, self.hosts[host].runs)
     }
 
     /// Sends a proposal, and retries until it gets a reply.
-    pub(super) fn submit(&mut self, host: HostNo, origin: Origin, act: Act) {
+    pub(super) fn submit(&mut self, host: HostIndex, origin: Origin, act: Act) {
         let run = self.hosts[host].runs;
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -303,7 +304,7 @@ impl World {
     }
 
     /// Delivers the committed state to a host.
-    pub(super) fn deliver_state(&mut self, host: HostNo) {
+    pub(super) fn deliver_state(&mut self, host: HostIndex) {
         self.hosts[host].is_delivery_pending = false;
         if self.hosts[host].agent.is_none() {
             return;
@@ -329,7 +330,8 @@ impl World {
             && recorded.any(|(name, host_service)| {
                 let Some(service) = self.service_number(name) else { return false };
                 (self.scenario.service(service).beside_fallback && !host_service.declaration.beside_fallback)
-                    || (self.jobs.opted_out.contains(&(host, service)) && !host_service.declaration.declines_jobs)
+                    || (self.jobs.opted_out.contains(&(host, service))
+                        && !host_service.declaration.declines_jobs)
             });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
@@ -361,7 +363,7 @@ impl World {
     }
 
     /// The stale member's state, if that member answers this time.
-    fn stale_state(&mut self, host: HostNo) -> Option<Arc<Fleet>> {
+    fn stale_state(&mut self, host: HostIndex) -> Option<Arc<Fleet>> {
         let node = &self.hosts[host];
         let knows = |fleet: &&Arc<Fleet>| {
             let known = fleet.hosts.get(&node.name);
@@ -371,12 +373,12 @@ impl World {
         self.rng.one_in(2).then_some(old)
     }
 
-    pub(super) fn restart_agent(&mut self, host: HostNo) {
+    pub(super) fn restart_agent(&mut self, host: HostIndex) {
         self.kill_agent(host);
         self.schedule(50, SimEvent::Start { host });
     }
 
-    fn enrol_again(&mut self, host: HostNo, fleet: &Arc<Fleet>) {
+    fn enrol_again(&mut self, host: HostIndex, fleet: &Arc<Fleet>) {
         // A removed or terminated host must not rejoin automatically.
         let departed =
             fleet.hosts.get(&self.hosts[host].name).is_some_and(|record| record.departed.is_some());
@@ -385,7 +387,7 @@ impl World {
         }
     }
 
-    fn assign(&mut self, host: HostNo, mut assignment: Assignment) {
+    fn assign(&mut self, host: HostIndex, mut assignment: Assignment) {
         let run = self.hosts[host].runs;
         for service in 0..self.services.len() {
             let name = self.services[service].clone();
@@ -396,7 +398,7 @@ impl World {
         }
     }
 
-    pub(super) fn send_sighting(&mut self, host: HostNo, run: u64) {
+    pub(super) fn send_sighting(&mut self, host: HostIndex, run: u64) {
         let node = &self.hosts[host];
         if node.runs != run || node.agent.is_none() {
             return;

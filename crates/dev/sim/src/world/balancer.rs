@@ -4,8 +4,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use model::host::TargetHealth;
 
-use super::{SimEvent, MAX_INSTANCES, Instance, World};
-use crate::{SimTime, ServiceNo, scenario::Defect};
+use super::{Instance, MAX_INSTANCES, SimEvent, World};
+use crate::{ServiceIndex, SimTime, scenario::Defect};
 
 /// The maximum age of a stale answer.
 const HISTORY_MS: u64 = 5_000;
@@ -118,13 +118,13 @@ impl World {
         self.set_registration(instance, Registration::Draining(self.at + drain));
     }
 
-    fn drain_time(&self, service: ServiceNo) -> u64 {
+    fn drain_time(&self, service: ServiceIndex) -> u64 {
         self.balancers[service].drains.unwrap_or(self.scenario.service(service).drain.ms())
     }
 
     /// The drain time that the API reports. A quarter of the balancers report the real time, a quarter report the usual
     /// time regardless of faults, and the rest report none.
-    pub(super) fn reported_drain(&self, service: ServiceNo) -> Option<Duration> {
+    pub(super) fn reported_drain(&self, service: ServiceIndex) -> Option<Duration> {
         let usual = self.scenario.service(service).drain.ms();
         match usual % 4 {
             0 => Some(Duration::from_millis(self.drain_time(service))),
@@ -181,10 +181,9 @@ impl World {
     }
 
     pub(super) fn run_health_check(&mut self, instance: Instance) {
-        let fails_check = self
-            .keeper(instance)
-            .process()
-            .is_some_and(|process| self.defect(instance, &process.release) == Some(Defect::FailsBalancerCheck));
+        let fails_check = self.keeper(instance).process().is_some_and(|process| {
+            self.defect(instance, &process.release) == Some(Defect::FailsBalancerCheck)
+        });
         let healthy = self.serves(instance) && !fails_check;
         let target = self.target_mut(instance);
         target.is_check_pending = false;
@@ -192,7 +191,9 @@ impl World {
             return;
         }
         target.last_check = Some(healthy);
-        self.trace(|| format!("balancer: {instance} is found {}", if healthy { "healthy" } else { "unhealthy" }));
+        self.trace(|| {
+            format!("balancer: {instance} is found {}", if healthy { "healthy" } else { "unhealthy" })
+        });
         self.record_health(instance);
     }
 }

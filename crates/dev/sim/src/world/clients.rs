@@ -6,7 +6,7 @@ use model::{
 };
 
 use super::{Origin, SimEvent, World};
-use crate::{HostNo, ServiceNo};
+use crate::{HostIndex, ServiceIndex};
 
 const RETRY_DELAY_MS: u64 = 500;
 const MAX_TRIES: u32 = 60;
@@ -19,14 +19,14 @@ const CHANNEL: &str = "https://example.com/stable";
 /// A push, and the rollout with which it was acknowledged.
 #[derive(Debug, Clone)]
 pub(crate) struct Pushed {
-    pub(crate) service: ServiceNo,
+    pub(crate) service: ServiceIndex,
     pub(crate) release: ReleaseId,
     pub(crate) acknowledged: Option<RolloutId>,
 }
 
 impl World {
     /// Sends a request for a service.
-    pub(super) fn ask(&mut self, service: ServiceNo, request: Request) {
+    pub(super) fn ask(&mut self, service: ServiceIndex, request: Request) {
         let push = match &request {
             Request::Push { release, .. } => {
                 self.pushed.push(Pushed { service, release: release.id.clone(), acknowledged: None });
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    pub(super) fn push(&mut self, service: ServiceNo, release: usize) {
+    pub(super) fn push(&mut self, service: ServiceIndex, release: usize) {
         let spec = self.scenario.service(service);
         let release = spec.releases[release].release();
         let first = self.pushed.iter().all(|pushed| pushed.service != service);
@@ -99,7 +99,7 @@ impl World {
         );
     }
 
-    pub(super) fn push_again(&mut self, service: ServiceNo) {
+    pub(super) fn push_again(&mut self, service: ServiceIndex) {
         let last = self.pushed.iter().rev().find(|pushed| pushed.service == service);
         let Some(release) = last.map(|pushed| pushed.release.clone()) else { return };
         let release = self.release_spec(service, &release).release();
@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Two operators decide from the same status, and their requests arrive in any order.
-    pub(super) fn race(&mut self, service: ServiceNo, abort: bool) {
+    pub(super) fn race(&mut self, service: ServiceIndex, abort: bool) {
         let name = self.services[service].clone();
         let active = self.fleet.services.get(&name).and_then(|known| known.active);
         let basis = Some(Basis { revision: self.fleet.revision, active });
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// The leader reads the channel, and proposes what it finds.
-    pub(super) fn read_channel(&mut self, service: ServiceNo, release: Option<usize>) {
+    pub(super) fn read_channel(&mut self, service: ServiceIndex, release: Option<usize>) {
         if self.lacks_policy(service) {
             return;
         }
@@ -140,24 +140,25 @@ impl World {
         self.ask(service, Request::Follow(ChannelReading { channel: CHANNEL.into(), before, mark, found }));
     }
 
-    pub(super) fn drain_host(&mut self, host: HostNo) {
+    pub(super) fn drain_host(&mut self, host: HostIndex) {
         let host = self.hosts[host].name.clone();
         let services = self.services.iter().cloned().collect();
         self.send_as_client(Act::DrainHost { host, services, by: Operator::new("ann", "a reboot") }, None);
     }
 
     /// An operator breaks the slot that the status shows now.
-    pub(super) fn break_slot(&mut self, service: ServiceNo, host: HostNo) {
+    pub(super) fn break_slot(&mut self, service: ServiceIndex, host: HostIndex) {
         let name = self.hosts[host].name.clone();
         let host_service =
             self.fleet.hosts.get(&name).and_then(|record| record.services.get(&self.services[service]));
-        if let Some(fence) = host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence) {
+        if let Some(fence) = host_service.and_then(|record| record.change.as_ref()).map(|change| change.fence)
+        {
             self.ask_after_delay(service, Request::BreakGrant { lock: Lock::SlotOf(name), fence });
         }
     }
 
     /// An operator breaks the migration lock that the status shows now.
-    pub(super) fn break_migration_lock(&mut self, service: ServiceNo, again: bool) {
+    pub(super) fn break_migration_lock(&mut self, service: ServiceIndex, again: bool) {
         let known = self.fleet.services.get(&self.services[service]);
         let lock = known.and_then(|known| known.migration_lock.as_ref());
         if let Some((fence, release)) = lock.map(|lock| (lock.fence, lock.release.id.clone())) {
@@ -170,20 +171,20 @@ impl World {
     }
 
     /// Sends a request after a random delay, which it returns in milliseconds.
-    fn ask_after_delay(&mut self, service: ServiceNo, request: Request) -> u64 {
+    fn ask_after_delay(&mut self, service: ServiceIndex, request: Request) -> u64 {
         let delay = 1 + self.rng.below(MAX_THINK_TIME_MS);
         self.ask_later(delay, service, request);
         delay
     }
 
-    fn ask_later(&mut self, after: u64, service: ServiceNo, request: Request) {
+    fn ask_later(&mut self, after: u64, service: ServiceIndex, request: Request) {
         let by = Operator::new("ann", "because");
         let act = Act::Ask { service: self.services[service].clone(), by, request };
         self.send_as_client_later(after, act, None);
     }
 
     /// An operator resolves a migration whose result is unknown.
-    pub(super) fn resolve(&mut self, service: ServiceNo, verdict: u8) {
+    pub(super) fn resolve(&mut self, service: ServiceIndex, verdict: u8) {
         let verdict = match verdict {
             0 => Verdict::Succeeded,
             1 => Verdict::Failed,
@@ -196,7 +197,7 @@ impl World {
         }
     }
 
-    pub(super) fn unquarantine(&mut self, service: ServiceNo) {
+    pub(super) fn unquarantine(&mut self, service: ServiceIndex) {
         let known = self.fleet.services.get(&self.services[service]);
         let quarantined: Vec<ReleaseId> =
             known.map(|known| known.quarantine.keys().cloned().collect()).unwrap_or_default();
@@ -206,7 +207,7 @@ impl World {
     }
 
     /// An operator removes the predecessor of a rebuilt host.
-    pub(super) fn remove_predecessor(&mut self, host: HostNo) {
+    pub(super) fn remove_predecessor(&mut self, host: HostIndex) {
         let node = &self.hosts[host];
         let known = self.fleet.hosts.get(&node.name);
         if !known.is_some_and(|known| known.departed.is_none() && known.state != node.state) {
@@ -224,7 +225,7 @@ impl World {
     }
 
     /// Commits the departure of a host that the cloud or an operator has reported as gone.
-    pub(super) fn commit_departure(&mut self, host: HostNo) {
+    pub(super) fn commit_departure(&mut self, host: HostIndex) {
         if self.working_leader().is_none() {
             return self.schedule(1000, SimEvent::Evidence { host });
         }

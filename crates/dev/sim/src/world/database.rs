@@ -7,23 +7,23 @@ use model::{
 };
 
 use super::{Instance, World, settling::ROUND};
-use crate::{ServiceNo, scenario::Millis};
+use crate::{ServiceIndex, scenario::Millis};
 
 /// The operator gives up on blocked rollouts once in this many rounds.
 const GIVE_UP_ROUNDS: u64 = 4;
 
 impl World {
-    pub(crate) fn service_record(&self, service: ServiceNo) -> Option<&Service> {
+    pub(crate) fn service_record(&self, service: ServiceIndex) -> Option<&Service> {
         self.fleet.services.get(&self.services[service])
     }
 
     /// Whether the fleet has yet to learn that the service shares the database. Each push then brings the policy.
-    pub(super) fn lacks_policy(&self, service: ServiceNo) -> bool {
+    pub(super) fn lacks_policy(&self, service: ServiceIndex) -> bool {
         self.scenario.database.is_some()
             && self.service_record(service).is_none_or(|it| it.policy == Policy::default())
     }
 
-    pub(super) fn deploy(&mut self, services: &[ServiceNo], release: usize, downtime: bool) {
+    pub(super) fn deploy(&mut self, services: &[ServiceIndex], release: usize, downtime: bool) {
         if services.iter().any(|service| self.lacks_policy(*service)) {
             return services.iter().for_each(|service| self.push(*service, release));
         }
@@ -37,9 +37,10 @@ impl World {
     }
 
     /// The database itself is restored at the moment when the fleet accepts this.
-    pub(super) fn restore(&mut self, service: ServiceNo) {
-        let previous =
-            self.service_record(service).and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
+    pub(super) fn restore(&mut self, service: ServiceIndex) {
+        let previous = self
+            .service_record(service)
+            .and_then(|it| it.completed.iter().nth_back(usize::from(it.active.is_none())));
         let Some(generation) = previous.map(Release::generation) else { return };
         let newest = self
             .service_record(service)
@@ -51,7 +52,12 @@ impl World {
     }
 
     /// The duration and exit code of a program that starts now.
-    pub(super) fn draw_task_result(&mut self, task: Task, instance: Instance, release: &ReleaseId) -> (Millis, i32) {
+    pub(super) fn draw_task_result(
+        &mut self,
+        task: Task,
+        instance: Instance,
+        release: &ReleaseId,
+    ) -> (Millis, i32) {
         if task == Task::Migrate && self.draw_database_outage(release) {
             return (Millis(500), 1);
         }
@@ -67,7 +73,7 @@ impl World {
         }
     }
 
-    pub(super) fn holds(&self, service: ServiceNo) -> impl Iterator<Item = &Hold> {
+    pub(super) fn holds(&self, service: ServiceIndex) -> impl Iterator<Item = &Hold> {
         let all = self.leaders.last().into_iter().flat_map(|leader| &leader.holds);
         all.filter(move |hold| hold.service == self.services[service])
     }
@@ -96,7 +102,9 @@ impl World {
             is_blocked |= known
                 .active()
                 .is_some_and(|it| matches!(it.phase, RolloutPhase::Halted { during: Halting::Rolling, .. }));
-            if let Some(active) = known.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS)) {
+            if let Some(active) =
+                known.active().filter(|_| is_blocked && round.is_multiple_of(GIVE_UP_ROUNDS))
+            {
                 if let Some(before) = active.before.as_ref().filter(|before| !known.allows(before)) {
                     requests.extend([
                         Request::Pause,
@@ -114,12 +122,12 @@ impl World {
         }
     }
 
-    fn is_held(&self, service: ServiceNo) -> bool {
+    fn is_held(&self, service: ServiceIndex) -> bool {
         self.holds(service).any(|hold| needs_operator(&hold.why) || hold.why == Why::NoHosts)
     }
 
     /// Whether the completed release does not fit the database, and a hold says so.
-    pub(super) fn awaits_newer_release(&self, service: ServiceNo) -> bool {
+    pub(super) fn awaits_newer_release(&self, service: ServiceIndex) -> bool {
         self.is_held(service)
             && self.service_record(service).is_some_and(|known| {
                 known.last_completed().is_some_and(|last| {

@@ -8,9 +8,9 @@ use model::{
     host::{Denied, Effect, Event, FaultKind, Observation, ObservedFault, ProbeError, TargetHealth, Ticket},
 };
 
-use super::{SimEvent, ProcessState, Instance, World};
+use super::{Instance, ProcessState, SimEvent, World};
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     scenario::{Defect, Work, ms},
 };
 
@@ -27,7 +27,7 @@ pub(crate) struct Caller {
 }
 
 impl World {
-    pub(super) fn call(&mut self, host: HostNo, service: ServiceNo, run: u64, effect: Effect) {
+    pub(super) fn call(&mut self, host: HostIndex, service: ServiceIndex, run: u64, effect: Effect) {
         let node = &self.hosts[host];
         let gone = node.runs != run || node.agent.is_none();
         // A dead agent's call arrives only if it had already been sent.
@@ -148,7 +148,11 @@ impl World {
         }
         let lost = balancer.answers_lost > 0;
         if balancer.slow > 0 && self.rng.one_in(3) {
-            return self.answer(from, BALANCER_TIMEOUT_MS, event(Err(fault(FaultKind::Transient, "no answer"))));
+            return self.answer(
+                from,
+                BALANCER_TIMEOUT_MS,
+                event(Err(fault(FaultKind::Transient, "no answer"))),
+            );
         }
         for &instance in instances {
             self.check_invariants(|invariants, world| invariants.check_balancer_call(world, instance, join));
@@ -210,7 +214,14 @@ impl World {
         }
     }
 
-    fn start(&mut self, from: Caller, instances: &[Instance], ticket: Ticket, fence: Fence, release: &Release) {
+    fn start(
+        &mut self,
+        from: Caller,
+        instances: &[Instance],
+        ticket: Ticket,
+        fence: Fence,
+        release: &Release,
+    ) {
         let verified = self.verify_staged(from.instance.host, from.instance.service, &release.id);
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
@@ -228,9 +239,11 @@ impl World {
         release: &Release,
     ) -> Result<Observation, Denied> {
         let newest = self.check_fence(instances, fence)?;
-        let running: Vec<_> = instances.iter().filter_map(|instance| self.keeper(*instance).process()).collect();
+        let running: Vec<_> =
+            instances.iter().filter_map(|instance| self.keeper(*instance).process()).collect();
         // An incomplete start is completed under its own fence.
-        let incomplete = running.first().filter(|it| running.len() < instances.len() && newest == Some(it.fence));
+        let incomplete =
+            running.first().filter(|it| running.len() < instances.len() && newest == Some(it.fence));
         let fence = incomplete.map_or(fence, |process| process.fence);
         if let Some(other) = running.iter().find(|it| it.release != release.id || it.fence != fence) {
             return Err(Denied::Occupied { text: format!("{} runs", other.release) });
@@ -253,7 +266,9 @@ impl World {
             self.notify_agent(instance);
             return Err(Denied::Exec { text: format!("start {}: no such file", release.id) });
         }
-        self.check_invariants(|invariants, world| invariants.check_start(world, instance.host, instance.service, release, fence));
+        self.check_invariants(|invariants, world| {
+            invariants.check_start(world, instance.host, instance.service, release, fence)
+        });
         self.spawn(instance, &release.id, fence, 0);
         if self.fails_on_secret(instance.service, release) {
             self.schedule(0, SimEvent::Exit { instance, pid: self.keeper(instance).pid() });
@@ -261,7 +276,14 @@ impl World {
         Ok(())
     }
 
-    fn keep_running(&mut self, from: Caller, instances: &[Instance], ticket: Ticket, fence: Fence, keep: bool) {
+    fn keep_running(
+        &mut self,
+        from: Caller,
+        instances: &[Instance],
+        ticket: Ticket,
+        fence: Fence,
+        keep: bool,
+    ) {
         if let Err(stale) = self.check_fence(instances, fence) {
             return self.answer(from, 1, Event::Kept { ticket, result: Err(stale) });
         }
@@ -318,7 +340,9 @@ impl World {
             }
         }
         keeper.newest_migration = Some(fence);
-        self.check_invariants(|invariants, world| invariants.check_task_start(world, from.instance, release, fence, task));
+        self.check_invariants(|invariants, world| {
+            invariants.check_task_start(world, from.instance, release, fence, task)
+        });
         self.spawn_migration(from.instance, &release.id, fence, task);
         self.trigger_fault(from.instance.host, from.instance.service, Work::Migration);
         Ok(self.observed(from.instance))

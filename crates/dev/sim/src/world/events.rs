@@ -6,7 +6,7 @@ use model::{
 };
 
 use super::Instance;
-use crate::{HostNo, ServiceNo};
+use crate::{HostIndex, ServiceIndex};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
@@ -16,58 +16,133 @@ pub(crate) enum SimEvent {
     /// An item ends.
     ItemEnds(usize),
     /// An event for a host machine of one run of an agent.
-    ToMachine { host: HostNo, service: ServiceNo, run: u64, event: Box<Event> },
+    ToMachine {
+        host: HostIndex,
+        service: ServiceIndex,
+        run: u64,
+        event: Box<Event>,
+    },
     /// A host machine's deadline expires.
-    Deadline { host: HostNo, service: ServiceNo, run: u64 },
+    Deadline {
+        host: HostIndex,
+        service: ServiceIndex,
+        run: u64,
+    },
     /// A call reaches a keeper, store or balancer.
-    Call { host: HostNo, service: ServiceNo, run: u64, effect: Box<Effect> },
+    Call {
+        host: HostIndex,
+        service: ServiceIndex,
+        run: u64,
+        effect: Box<Effect>,
+    },
     /// An agent sends a proposal.
-    SendProposal { host: HostNo, run: u64, proposal: usize },
+    SendProposal {
+        host: HostIndex,
+        run: u64,
+        proposal: usize,
+    },
     /// A proposal reaches the leader.
-    ProposalArrives { proposal: usize, from: HostNo },
+    ProposalArrives {
+        proposal: usize,
+        from: HostIndex,
+    },
     /// The reply reaches the proposer.
-    Answered { proposal: usize, run: u64 },
+    Answered {
+        proposal: usize,
+        run: u64,
+    },
     /// A host receives the committed state.
-    DeliverState { host: HostNo },
+    DeliverState {
+        host: HostIndex,
+    },
     /// A host sends a status report.
-    SendSighting { host: HostNo, run: u64 },
+    SendSighting {
+        host: HostIndex,
+        run: u64,
+    },
     /// A status report reaches the leader.
-    SightingArrives { host: HostNo },
+    SightingArrives {
+        host: HostIndex,
+    },
     /// The voters elect a leader, if they need one.
     Elect,
     /// A leader plans.
-    Plan { term: u64 },
+    Plan {
+        term: u64,
+    },
     /// A leader proposes its next planned act.
-    Propose { term: u64 },
+    Propose {
+        term: u64,
+    },
     /// A leader finds out that it no longer leads.
-    Deposed { term: u64 },
+    Deposed {
+        term: u64,
+    },
     /// A process becomes healthy or unhealthy.
-    Health { instance: Instance, pid: u32, healthy: bool },
+    Health {
+        instance: Instance,
+        pid: u32,
+        healthy: bool,
+    },
     /// A process ends by itself.
-    Exit { instance: Instance, pid: u32 },
+    Exit {
+        instance: Instance,
+        pid: u32,
+    },
     /// A keeper starts it again.
-    Restart { instance: Instance, pid: u32 },
+    Restart {
+        instance: Instance,
+        pid: u32,
+    },
     /// A process exits after a stop request.
-    Stopped { instance: Instance, pid: u32 },
+    Stopped {
+        instance: Instance,
+        pid: u32,
+    },
     /// A migration ends.
-    MigrationEnds { instance: Instance, run: u64 },
+    MigrationEnds {
+        instance: Instance,
+        run: u64,
+    },
     /// The balancer checks a target's health.
-    Check { instance: Instance },
+    Check {
+        instance: Instance,
+    },
     /// An agent is started.
-    Start { host: HostNo },
-    RestartAgent { host: HostNo },
+    Start {
+        host: HostIndex,
+    },
+    RestartAgent {
+        host: HostIndex,
+    },
     /// An operator removes the predecessor of a rebuilt host.
-    RemovePredecessor { host: HostNo },
+    RemovePredecessor {
+        host: HostIndex,
+    },
     /// An agent retries its enrolment.
-    RetryEnrolment { host: HostNo, run: u64 },
+    RetryEnrolment {
+        host: HostIndex,
+        run: u64,
+    },
     /// The cloud reports a host as terminated.
-    Evidence { host: HostNo },
+    Evidence {
+        host: HostIndex,
+    },
     /// Checks that a host serves again after a reboot.
-    CheckServing { host: HostNo, boot: u64 },
+    CheckServing {
+        host: HostIndex,
+        boot: u64,
+    },
     /// A client sends or retries a request.
-    ClientRequest { proposal: usize, tries: u32 },
+    ClientRequest {
+        proposal: usize,
+        tries: u32,
+    },
     /// A target is registered late.
-    LateRegistration { instance: Instance, leaves: u64 },
+    LateRegistration {
+        instance: Instance,
+        leaves: u64,
+    },
     /// The operator acts on holds.
     OperatorRound,
 }
@@ -76,7 +151,7 @@ pub(crate) enum SimEvent {
 #[derive(Debug)]
 pub(crate) struct Proposal {
     pub(crate) command: Command,
-    pub(crate) host: HostNo,
+    pub(crate) host: HostIndex,
     pub(crate) run: u64,
     pub(crate) origin: Origin,
     /// When it was first sent, by the host's clock.
@@ -90,7 +165,7 @@ pub(crate) struct Proposal {
 /// The receiver of a proposal's reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Origin {
-    Machine { service: ServiceNo, id: ReportId },
+    Machine { service: ServiceIndex, id: ReportId },
     Enrolment,
     Job,
     Person { push: Option<usize> },

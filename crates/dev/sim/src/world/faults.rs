@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use model::{fleet::Request, host::Exit};
 
-use super::{SimEvent, ProcessState, World, agents::Disk};
+use super::{ProcessState, SimEvent, World, agents::Disk};
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     coverage::Group,
     scenario::{ARMED_FOR_MS, Item, Work, disruption_label, item_label},
 };
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Triggers a fault that was waiting for a host to begin this work.
-    pub(super) fn trigger_fault(&mut self, host: HostNo, service: ServiceNo, work: Work) {
+    pub(super) fn trigger_fault(&mut self, host: HostIndex, service: ServiceIndex, work: Work) {
         let now = self.at;
         self.armed.retain(|(_, until)| now < *until);
         let matching_fault = |number: usize| match self.scenario.items[number].1 {
@@ -98,7 +98,9 @@ impl World {
             }
             _ => None,
         };
-        let Some((number, after, disruption)) = self.armed.iter().find_map(|(number, _)| matching_fault(*number)) else {
+        let Some((number, after, disruption)) =
+            self.armed.iter().find_map(|(number, _)| matching_fault(*number))
+        else {
             return;
         };
         self.armed.retain(|(other, _)| *other != number);
@@ -111,7 +113,9 @@ impl World {
         match *item {
             Item::Join => self.add_host(),
             Item::Remove { host } => self.terminate_host(host, true, Some(1000)),
-            Item::Terminated { host, reported_after } => self.terminate_host(host, false, Some(reported_after.ms())),
+            Item::Terminated { host, reported_after } => {
+                self.terminate_host(host, false, Some(reported_after.ms()))
+            }
             Item::Rebuilt { host, removed, .. } if self.may_lose(host) => {
                 self.cut_power(host);
                 self.hosts[host].rebuilt.get_or_insert(removed.ms());
@@ -121,7 +125,9 @@ impl World {
                 self.kill_agent(host);
                 self.schedule(down.ms(), SimEvent::Start { host });
             }
-            Item::AgentDiesAt { host, effects, down } => self.hosts[host].planned_crash = Some((effects, down.ms())),
+            Item::AgentDiesAt { host, effects, down } => {
+                self.hosts[host].planned_crash = Some((effects, down.ms()))
+            }
             Item::KeeperDies { service, host } => {
                 let instance = self.pick_instance(host, service);
                 self.keeper_mut(instance).adopted = true;
@@ -165,7 +171,7 @@ impl World {
                 }
             }
             Item::LeaderChange { unaware } => {
-                let candidates: Vec<HostNo> =
+                let candidates: Vec<HostIndex> =
                     self.voters().into_iter().filter(|voter| self.has_majority(*voter)).collect();
                 if !candidates.is_empty() {
                     let host = *self.rng.pick(&candidates);
@@ -233,7 +239,7 @@ impl World {
         }
     }
 
-    fn drop_unused_releases(&mut self, service: ServiceNo, host: HostNo) {
+    fn drop_unused_releases(&mut self, service: ServiceIndex, host: HostIndex) {
         let node = &mut self.hosts[host];
         let kept: BTreeSet<_> = node.keepers[service]
             .iter()
@@ -243,13 +249,13 @@ impl World {
         node.disks[service].staged = kept;
     }
 
-    fn schedule_health_checks(&mut self, host: HostNo) {
+    fn schedule_health_checks(&mut self, host: HostIndex) {
         for instance in self.host_instances(host) {
             self.schedule_health_check(instance);
         }
     }
 
-    pub(super) fn cut_power(&mut self, host: HostNo) {
+    pub(super) fn cut_power(&mut self, host: HostIndex) {
         self.kill_agent(host);
         if !self.hosts[host].power {
             return;
@@ -276,7 +282,7 @@ impl World {
         self.schedule_health_checks(host);
     }
 
-    fn restore_power(&mut self, host: HostNo) {
+    fn restore_power(&mut self, host: HostIndex) {
         if self.hosts[host].terminated || self.hosts[host].power {
             return;
         }
@@ -291,14 +297,14 @@ impl World {
         self.start_agent(host);
     }
 
-    fn record_host_failure(&mut self, host: HostNo) {
+    fn record_host_failure(&mut self, host: HostIndex) {
         for instance in self.host_instances(host) {
             self.record_service_failure(instance);
         }
     }
 
     /// Replaces the host by an empty machine with the same name.
-    fn rebuild_host(&mut self, host: HostNo) {
+    fn rebuild_host(&mut self, host: HostIndex) {
         let node = &mut self.hosts[host];
         node.state = format!("{}, built anew", node.state);
         node.disks.fill(Disk::default());
@@ -313,7 +319,7 @@ impl World {
         });
     }
 
-    fn unfreeze(&mut self, host: HostNo, whole: bool) {
+    fn unfreeze(&mut self, host: HostIndex, whole: bool) {
         let node = &mut self.hosts[host];
         node.frozen -= 1;
         node.stopped -= u32::from(whole);
@@ -327,15 +333,15 @@ impl World {
     }
 
     /// Whether the host still has its disk, and a majority of the voters' disks would remain without it.
-    fn may_lose(&self, host: HostNo) -> bool {
-        let has_disk = |host: HostNo| !self.hosts[host].terminated && self.hosts[host].rebuilt.is_none();
+    fn may_lose(&self, host: HostIndex) -> bool {
+        let has_disk = |host: HostIndex| !self.hosts[host].terminated && self.hosts[host].rebuilt.is_none();
         let voters = self.voters();
         let left = voters.iter().filter(|voter| **voter != host && has_disk(**voter)).count();
         has_disk(host) && voters.len() < 2 * left
     }
 
     /// Terminates a host permanently, unless it is the last one or is needed for a majority.
-    fn terminate_host(&mut self, host: HostNo, removed: bool, reported_after: Option<u64>) {
+    fn terminate_host(&mut self, host: HostIndex, removed: bool, reported_after: Option<u64>) {
         if !self.may_lose(host) {
             return;
         }
@@ -390,12 +396,13 @@ impl World {
     }
 
     /// P8: after a reboot, the last soaked release serves again, even if nothing else is reachable.
-    pub(super) fn check_serving(&mut self, host: HostNo, boot: u64) {
+    pub(super) fn check_serving(&mut self, host: HostIndex, boot: u64) {
         let node = &self.hosts[host];
         if self.at < node.disturbed + RECOVERY_LIMIT_MS {
             return self.schedule(RECOVERY_LIMIT_MS, SimEvent::CheckServing { host, boot });
         }
-        if node.boots != boot || !node.power || node.agent.is_none() || node.frozen != 0 || node.disk_full > 0 {
+        if node.boots != boot || !node.power || node.agent.is_none() || node.frozen != 0 || node.disk_full > 0
+        {
             return;
         }
         self.check_invariants(|invariants, world| invariants.check_serving_after_boot(world, host));

@@ -7,7 +7,7 @@ use model::{
 
 use super::World;
 use crate::{
-    SimTime, HostNo,
+    HostIndex, SimTime,
     gates::{Action, Moment, Planning, operator},
     invariants::Applied,
 };
@@ -21,7 +21,7 @@ impl World {
         }
     }
 
-    pub(super) fn zone(&self, host: HostNo) -> Option<String> {
+    pub(super) fn zone(&self, host: HostIndex) -> Option<String> {
         self.gates
             .as_ref()
             .and([Some("b"), Some("a"), Some("b"), None, Some("a")][host % 5])

@@ -6,9 +6,9 @@ use model::{
     host::{Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Ticket},
 };
 
-use super::{SimEvent, Instance, World, faults::RECOVERY_LIMIT_MS};
+use super::{Instance, SimEvent, World, faults::RECOVERY_LIMIT_MS};
 use crate::{
-    SimTime, ServiceNo,
+    ServiceIndex, SimTime,
     scenario::{Defect, ReleaseSpec},
 };
 
@@ -150,14 +150,15 @@ impl Keeper {
 
 impl World {
     /// How a release of a service behaves.
-    pub(crate) fn release_spec(&self, service: ServiceNo, release: &ReleaseId) -> &ReleaseSpec {
+    pub(crate) fn release_spec(&self, service: ServiceIndex, release: &ReleaseId) -> &ReleaseSpec {
         let releases = &self.scenario.service(service).releases;
         releases.iter().find(|release_spec| release_spec.id == release.as_str()).unwrap_or(&releases[0])
     }
 
     /// The release's defect, if it affects this instance.
     pub(super) fn defect(&self, instance: Instance, release: &ReleaseId) -> Option<Defect> {
-        let is_affected = self.scenario.service(instance.service).faulty_instance.is_none_or(|only| only == instance.index);
+        let is_affected =
+            self.scenario.service(instance.service).faulty_instance.is_none_or(|only| only == instance.index);
         self.release_spec(instance.service, release).defect_on(instance.host).filter(|_| is_affected)
     }
 
@@ -206,11 +207,10 @@ impl World {
         });
         self.trace(|| format!("{instance}: {release} runs, pid {pid}"));
         let healthy = release_spec.healthy_after.ms() + 1;
-        let locked =
-            self.scenario.service(instance.service).singleton && self.keeper(instance.other()).process().is_some();
+        let locked = self.scenario.service(instance.service).singleton
+            && self.keeper(instance.other()).process().is_some();
         let exits_at_once = self.has_wrong_variable(instance, release, fence) || locked;
-        match exits_at_once.then_some(Defect::Exits).or(self.defect(instance, release))
-        {
+        match exits_at_once.then_some(Defect::Exits).or(self.defect(instance, release)) {
             Some(Defect::Exits) => self.schedule(20, SimEvent::Exit { instance, pid }),
             Some(Defect::ExitsLater(after)) => {
                 self.schedule(healthy, SimEvent::Health { instance, pid, healthy: true });
@@ -259,8 +259,12 @@ impl World {
         let process = process.clone();
         self.record_service_failure(instance);
         let keeper = self.keeper_mut(instance);
-        keeper.runs =
-            ProcessState::Exited { release: process.release, fence: process.fence, exit, restarts: process.restarts };
+        keeper.runs = ProcessState::Exited {
+            release: process.release,
+            fence: process.fence,
+            exit,
+            restarts: process.restarts,
+        };
         if keeper.keep {
             self.schedule(RESTART_DELAY_MS, SimEvent::Restart { instance, pid });
         }
@@ -284,7 +288,11 @@ impl World {
         let pid = process.pid;
         let release = process.release.clone();
         self.check_traffic(instance);
-        let after = if self.release_spec(instance.service, &release).ignores_sigterm { grace + 1 } else { SHUTDOWN_MS.min(grace + 1) };
+        let after = if self.release_spec(instance.service, &release).ignores_sigterm {
+            grace + 1
+        } else {
+            SHUTDOWN_MS.min(grace + 1)
+        };
         self.trace(|| format!("{instance}: pid {pid} gets SIGTERM"));
         self.schedule(after, SimEvent::Stopped { instance, pid });
     }
@@ -303,12 +311,21 @@ impl World {
                 continue;
             }
             let event = Box::new(Event::Stopped { ticket, result: Ok(observed.clone()) });
-            self.schedule(2, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
+            self.schedule(
+                2,
+                SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
+            );
         }
     }
 
     /// Starts a program under the migration lock.
-    pub(super) fn spawn_migration(&mut self, instance: Instance, release: &ReleaseId, fence: Fence, task: Task) {
+    pub(super) fn spawn_migration(
+        &mut self,
+        instance: Instance,
+        release: &ReleaseId,
+        fence: Fence,
+        task: Task,
+    ) {
         self.on_program_start(instance, release, task);
         let (takes, code) = self.draw_task_result(task, instance, release);
         let keeper = self.keeper_mut(instance);
@@ -374,7 +391,10 @@ impl World {
             let gone =
                 ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
-            self.schedule(1, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
+            self.schedule(
+                1,
+                SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
+            );
         }
         self.notify_agent(instance);
         self.schedule_health_check(instance);
@@ -389,7 +409,10 @@ impl World {
         let run = self.hosts[instance.host].runs;
         if self.hosts[instance.host].agent.is_some() {
             let after = self.rng.between(1, 5);
-            self.schedule(after, SimEvent::ToMachine { host: instance.host, service: instance.service, run, event });
+            self.schedule(
+                after,
+                SimEvent::ToMachine { host: instance.host, service: instance.service, run, event },
+            );
         }
     }
 }

@@ -14,11 +14,11 @@ use model::{
 };
 
 use super::{
-    Origin, SimEvent, Proposal, World,
+    Origin, Proposal, SimEvent, World,
     trace::{describe_act, describe_reply},
 };
 use crate::{
-    SimTime, HostNo,
+    HostIndex, SimTime,
     coverage::{ELECTED, Group, hold_label},
     gates::Moment,
     invariants::Applied,
@@ -37,7 +37,7 @@ const REFUSED_RETRY_MS: u64 = 1_000;
 
 /// An agent that considers itself the leader. Only the latest one is.
 pub(crate) struct Leader {
-    pub(crate) host: HostNo,
+    pub(crate) host: HostIndex,
     pub(crate) term: u64,
     pub(crate) sightings: Sightings,
     /// Its last view of the fleet, once it is deposed.
@@ -75,12 +75,12 @@ impl Leader {
 
 impl World {
     /// The host that leads.
-    pub(crate) fn leader(&self) -> Option<HostNo> {
+    pub(crate) fn leader(&self) -> Option<HostIndex> {
         self.leaders.last().filter(|leader| leader.frozen.is_none()).map(|leader| leader.host)
     }
 
     /// The leader, if entries can be committed now.
-    pub(crate) fn working_leader(&self) -> Option<HostNo> {
+    pub(crate) fn working_leader(&self) -> Option<HostIndex> {
         self.leader().filter(|leader| self.has_majority(*leader))
     }
 
@@ -100,7 +100,8 @@ impl World {
         self.check_gated_entry(&applied);
         self.storage.name_backup(&before, &after);
         let events = after.events.iter().rev().take_while(|event| event.revision == revision);
-        let endings = events.filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
+        let endings =
+            events.filter(|event| matches!(event.kind, model::fleet::EventKind::RolloutEnded { .. }));
         self.rollouts += endings.count() as u64;
         self.snapshot();
         self.broadcast_commit();
@@ -127,7 +128,8 @@ impl World {
         if self.working_leader().is_some() {
             return;
         }
-        let candidates: Vec<HostNo> = self.voters().into_iter().filter(|voter| self.has_majority(*voter)).collect();
+        let candidates: Vec<HostIndex> =
+            self.voters().into_iter().filter(|voter| self.has_majority(*voter)).collect();
         if candidates.is_empty() {
             return;
         }
@@ -137,7 +139,7 @@ impl World {
     }
 
     /// Makes this host the leader. The previous leader notices after `unaware` milliseconds.
-    pub(super) fn lead(&mut self, host: HostNo, unaware: u64) {
+    pub(super) fn lead(&mut self, host: HostIndex, unaware: u64) {
         if let Some(old) = self.leaders.last_mut().filter(|old| old.frozen.is_none()) {
             old.frozen = Some(self.fleet.clone());
             let term = old.term;
@@ -170,7 +172,7 @@ impl World {
     }
 
     /// The leader's agent is gone.
-    pub(super) fn remove_leader(&mut self, host: HostNo) {
+    pub(super) fn remove_leader(&mut self, host: HostIndex) {
         self.leaders.retain(|leader| leader.host != host);
         self.elect_if_needed();
     }
@@ -192,10 +194,10 @@ impl World {
         }
     }
 
-    pub(super) fn on_sighting(&mut self, host: HostNo) {
+    pub(super) fn on_sighting(&mut self, host: HostIndex) {
         let at = self.at;
         let name = self.hosts[host].name.clone();
-        let clock = |world: &Self, leader: HostNo| world.hosts[leader].clock.read(at);
+        let clock = |world: &Self, leader: HostIndex| world.hosts[leader].clock.read(at);
         let Some(leader) = self.leader() else { return };
         self.hosts[host].heard = Some(at);
         self.hear_clock(host);
@@ -253,7 +255,9 @@ impl World {
             self.coverage.hit(Group::Hold, name);
         }
         self.leaders[index].is_backing_off = backoff.is_some() && self.scenario.sharing(0).len() > 1;
-        self.check_invariants(|invariants, world| invariants.check_plan(world, &world.leaders[index], &fleet));
+        self.check_invariants(|invariants, world| {
+            invariants.check_plan(world, &world.leaders[index], &fleet)
+        });
         if busy {
             let after = self.message_latency();
             self.schedule(after, SimEvent::Propose { term });
@@ -302,7 +306,7 @@ impl World {
     }
 
     /// Registers a proposal, and returns its index.
-    pub(super) fn add_proposal(&mut self, host: HostNo, origin: Origin, command: Command) -> usize {
+    pub(super) fn add_proposal(&mut self, host: HostIndex, origin: Origin, command: Command) -> usize {
         let run = self.hosts[host].runs;
         let began = self.hosts[host].clock.read(self.at);
         self.proposals.push(Proposal {
@@ -319,7 +323,7 @@ impl World {
     }
 
     /// Sends a proposal to the leader, and retries until it gets a reply.
-    pub(super) fn send_proposal(&mut self, host: HostNo, run: u64, proposal: usize) {
+    pub(super) fn send_proposal(&mut self, host: HostIndex, run: u64, proposal: usize) {
         if self.proposals[proposal].done || self.hosts[host].runs != run || self.hosts[host].agent.is_none() {
             return;
         }
@@ -346,7 +350,7 @@ impl World {
     }
 
     /// Commits a proposal that has reached the leader, and replies if the network allows it.
-    pub(super) fn receive_proposal(&mut self, proposal: usize, from: HostNo) {
+    pub(super) fn receive_proposal(&mut self, proposal: usize, from: HostIndex) {
         let Some(leader) = self.working_leader() else { return };
         if proposal < self.jobs.first_proposal {
             return;

@@ -7,28 +7,29 @@ use model::{
 
 use super::{Origin, SimEvent, World};
 use crate::{
-    HostNo, ServiceNo,
+    HostIndex, ServiceIndex,
     coverage::{Group, effect_label, phase_label},
     scenario::Work,
 };
 
 impl World {
     /// A host's configuration of a service.
-    pub(crate) fn setup(&self, host: HostNo, service: ServiceNo) -> Setup {
+    pub(crate) fn setup(&self, host: HostIndex, service: ServiceIndex) -> Setup {
         let spec = self.scenario.service(service);
         Setup {
-            headful: spec.headful,
+            has_balancer: spec.has_balancer,
             probe: spec.probe,
             notifies_ready: false,
             instances: spec.instances,
             instances_at_once: spec.instances_at_once,
             // Some hosts lack the key, and a configuration error removes it temporarily.
-            beside: (spec.beside && host % 4 != 3 && self.hosts[host].config_errors[service] == 0).then_some(180),
+            beside: (spec.beside && host % 4 != 3 && self.hosts[host].config_errors[service] == 0)
+                .then_some(180),
             seed: self.scenario.seed ^ ((host as u64) << 8) ^ service as u64,
         }
     }
 
-    pub(super) fn deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
+    pub(super) fn deadline(&mut self, host: HostIndex, service: ServiceIndex, run: u64) {
         let at = self.at;
         let node = &mut self.hosts[host];
         if node.runs != run {
@@ -44,7 +45,7 @@ impl World {
     }
 
     /// Delivers an event to a machine, and starts its effects.
-    pub(super) fn deliver(&mut self, host: HostNo, service: ServiceNo, run: u64, event: Event) {
+    pub(super) fn deliver(&mut self, host: HostIndex, service: ServiceIndex, run: u64, event: Event) {
         let now = self.hosts[host].clock.read(self.at);
         let node = &mut self.hosts[host];
         if node.runs != run {
@@ -94,7 +95,7 @@ impl World {
     }
 
     /// Counts down to a planned crash, and returns whether the agent survives this effect.
-    fn survives(&mut self, host: HostNo) -> bool {
+    fn survives(&mut self, host: HostIndex) -> bool {
         let Some((left, down)) = self.hosts[host].planned_crash else { return true };
         if let Some(left) = left.checked_sub(1) {
             self.hosts[host].planned_crash = Some((left, down));
@@ -106,7 +107,7 @@ impl World {
         false
     }
 
-    fn begin_effect(&mut self, host: HostNo, service: ServiceNo, run: u64, effect: Effect) {
+    fn begin_effect(&mut self, host: HostIndex, service: ServiceIndex, run: u64, effect: Effect) {
         self.coverage.hit(Group::Effect, effect_label(&effect));
         match effect {
             Effect::Persist(ledger) => {
@@ -129,9 +130,13 @@ impl World {
                     self.hosts[host].disturbed = self.at;
                 }
                 if let Some(fence) = ends {
-                    self.check_invariants(|invariants, world| invariants.check_change_end(world, host, service, fence));
+                    self.check_invariants(|invariants, world| {
+                        invariants.check_change_end(world, host, service, fence)
+                    });
                 }
-                self.check_invariants(|invariants, world| invariants.batches.on_ledger_stored(world, world.front(host, service)));
+                self.check_invariants(|invariants, world| {
+                    invariants.batches.on_ledger_stored(world, world.front(host, service))
+                });
                 if begins {
                     self.trigger_fault(host, service, Work::Change);
                 }
@@ -148,13 +153,13 @@ impl World {
         }
     }
 
-    fn report(&self, host: HostNo, service: ServiceNo, report: Report) -> Act {
+    fn report(&self, host: HostIndex, service: ServiceIndex, report: Report) -> Act {
         let host = self.hosts[host].name.clone();
         let service = self.services[service].clone();
         Act::Report { host, service, report }
     }
 
-    fn schedule_deadline(&mut self, host: HostNo, service: ServiceNo, run: u64) {
+    fn schedule_deadline(&mut self, host: HostIndex, service: ServiceIndex, run: u64) {
         let at = self.at;
         let node = &mut self.hosts[host];
         let Some(agent) = &mut node.agent else { return };
@@ -171,7 +176,7 @@ impl World {
     }
 
     /// Resumes a frozen agent.
-    pub(super) fn thaw(&mut self, host: HostNo) {
+    pub(super) fn thaw(&mut self, host: HostIndex) {
         let run = self.hosts[host].runs;
         for service in 0..self.services.len() {
             let Some(agent) = &mut self.hosts[host].agent else { return };

@@ -3,20 +3,20 @@
 pub(crate) mod advice;
 mod agents;
 mod balancer;
+mod clients;
 mod database;
 mod effects;
+mod events;
 mod faults;
 mod gates;
-mod events;
+mod instance;
 pub(crate) mod jobs;
 mod keeper;
 mod leader;
 mod machines;
 mod network;
-mod clients;
 mod secrets;
 mod settling;
-mod spot;
 mod stores;
 mod trace;
 
@@ -36,15 +36,15 @@ use model::{
 pub(crate) use self::{
     agents::HostSim,
     balancer::{Balancer, Target},
-    events::{Origin, SimEvent, Proposal},
+    clients::Pushed,
+    events::{Origin, Proposal, SimEvent},
+    instance::{Instance, MAX_INSTANCES},
     keeper::{Keeper, ProcessState},
     leader::{Leader, SILENT_AFTER},
     network::Network,
-    clients::Pushed,
-    spot::{MAX_INSTANCES, Instance},
 };
 use crate::{
-    SimTime, Rng, Coverage, HostNo, Scenario, ServiceNo,
+    Coverage, HostIndex, Rng, Scenario, ServiceIndex, SimTime,
     coverage::Exception,
     gates::{Gates, Moment},
     invariants::Invariants,
@@ -99,7 +99,7 @@ pub(crate) struct World {
     since_snapshot: u64,
     pub(crate) proposals: Vec<Proposal>,
     pub(crate) hosts: Vec<HostSim>,
-    pub(crate) names: BTreeMap<HostId, HostNo>,
+    pub(crate) names: BTreeMap<HostId, HostIndex>,
     pub(crate) services: Vec<ServiceName>,
     pub(crate) balancers: Vec<Balancer>,
     pub(crate) network: Network,
@@ -108,14 +108,14 @@ pub(crate) struct World {
     pub(crate) pushed: Vec<Pushed>,
     pub(crate) client_requests: u64,
     /// The grants in which a host has been stuck, according to its own disk.
-    pub(crate) got_stuck: BTreeSet<(HostNo, ServiceNo, Fence)>,
+    pub(crate) got_stuck: BTreeSet<(HostIndex, ServiceIndex, Fence)>,
     /// With `--advice`: the real database and its backups.
     pub(crate) storage: advice::Storage,
     pub(crate) on_call: advice::OnCall,
     pub(crate) secrets: secrets::SecretsState,
     pub(crate) jobs: jobs::Jobs,
     /// Releases of which a process was killed, or made to fail, from outside.
-    pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
+    pub(crate) killed: BTreeSet<(ServiceIndex, ReleaseId)>,
     /// The triggered faults that are armed, each with its expiry.
     armed: Vec<(usize, SimTime)>,
     pub(crate) settling: bool,
@@ -382,18 +382,18 @@ impl World {
     }
 
     /// The index of a host.
-    pub(crate) fn host_number(&self, host: &HostId) -> Option<HostNo> {
+    pub(crate) fn host_number(&self, host: &HostId) -> Option<HostIndex> {
         self.names.get(host).copied()
     }
 
     /// Whether the fleet's record is of this machine, and not of a predecessor with the same name.
-    pub(crate) fn is_recorded_machine(&self, host: HostNo) -> bool {
+    pub(crate) fn is_recorded_machine(&self, host: HostIndex) -> bool {
         let node = &self.hosts[host];
         self.fleet.hosts.get(&node.name).is_some_and(|known| known.state == node.state)
     }
 
     /// The index of a service.
-    pub(crate) fn service_number(&self, name: &ServiceName) -> Option<ServiceNo> {
+    pub(crate) fn service_number(&self, name: &ServiceName) -> Option<ServiceIndex> {
         self.services.iter().position(|other| other == name)
     }
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{SimEvent, World};
-use crate::HostNo;
+use crate::HostIndex;
 
 /// The active network faults. They are counted, because several can affect one link.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Network {
-    drop_inbound: BTreeMap<HostNo, u32>,
-    drop_outbound: BTreeMap<HostNo, u32>,
-    cut_links: BTreeMap<(HostNo, HostNo), u32>,
+    drop_inbound: BTreeMap<HostIndex, u32>,
+    drop_outbound: BTreeMap<HostIndex, u32>,
+    cut_links: BTreeMap<(HostIndex, HostIndex), u32>,
     split: BTreeMap<u16, u32>,
 }
 
@@ -20,15 +20,15 @@ fn update_count<K: Ord>(map: &mut BTreeMap<K, u32>, key: K, increment: bool) {
 }
 
 impl Network {
-    pub(crate) fn drop_inbound(&mut self, host: HostNo, is_active: bool) {
+    pub(crate) fn drop_inbound(&mut self, host: HostIndex, is_active: bool) {
         update_count(&mut self.drop_inbound, host, is_active);
     }
 
-    pub(crate) fn drop_outbound(&mut self, host: HostNo, is_active: bool) {
+    pub(crate) fn drop_outbound(&mut self, host: HostIndex, is_active: bool) {
         update_count(&mut self.drop_outbound, host, is_active);
     }
 
-    pub(crate) fn cut_link(&mut self, one: HostNo, other: HostNo, is_active: bool) {
+    pub(crate) fn cut_link(&mut self, one: HostIndex, other: HostIndex, is_active: bool) {
         update_count(&mut self.cut_links, (one.min(other), one.max(other)), is_active);
     }
 
@@ -41,10 +41,11 @@ impl Network {
     }
 
     /// Whether messages from `from` reach `to`, if both are up.
-    pub(crate) fn can_send(&self, from: HostNo, to: HostNo) -> bool {
+    pub(crate) fn can_send(&self, from: HostIndex, to: HostIndex) -> bool {
         let is_clear = |times: Option<&u32>| times.copied().unwrap_or_default() == 0;
-        let side_of = |side: u16, host: HostNo| side >> (host % 16) & 1;
-        let separates = |(side, times): (&u16, &u32)| *times > 0 && side_of(*side, from) != side_of(*side, to);
+        let side_of = |side: u16, host: HostIndex| side >> (host % 16) & 1;
+        let separates =
+            |(side, times): (&u16, &u32)| *times > 0 && side_of(*side, from) != side_of(*side, to);
         from == to
             || is_clear(self.drop_outbound.get(&from))
                 && is_clear(self.drop_inbound.get(&to))
@@ -55,13 +56,13 @@ impl Network {
 
 impl World {
     /// Whether the agent of a host runs and is not frozen.
-    pub(crate) fn is_awake(&self, host: HostNo) -> bool {
+    pub(crate) fn is_awake(&self, host: HostIndex) -> bool {
         let host = &self.hosts[host];
         host.agent.is_some() && host.frozen == 0
     }
 
     /// Whether two agents can reach each other.
-    pub(crate) fn are_connected(&self, one: HostNo, other: HostNo) -> bool {
+    pub(crate) fn are_connected(&self, one: HostIndex, other: HostIndex) -> bool {
         self.is_awake(one)
             && self.is_awake(other)
             && self.network.can_send(one, other)
@@ -69,15 +70,15 @@ impl World {
     }
 
     /// The hosts that vote: the oldest that have not departed.
-    pub(crate) fn voters(&self) -> Vec<HostNo> {
-        let is_member = |host: &HostNo| {
+    pub(crate) fn voters(&self) -> Vec<HostIndex> {
+        let is_member = |host: &HostIndex| {
             let node = &self.hosts[*host];
             match self.fleet.hosts.get(&node.name) {
                 Some(record) => record.departed.is_none() && record.state == node.state,
                 None => *host < self.scenario.hosts,
             }
         };
-        let members: Vec<HostNo> = (0..self.hosts.len()).filter(is_member).collect();
+        let members: Vec<HostIndex> = (0..self.hosts.len()).filter(is_member).collect();
         let votes = match members.len() {
             0..=2 => 1,
             3 | 4 => 3,
@@ -87,7 +88,7 @@ impl World {
     }
 
     /// Whether this host is connected to a majority of the voters.
-    pub(crate) fn has_majority(&self, host: HostNo) -> bool {
+    pub(crate) fn has_majority(&self, host: HostIndex) -> bool {
         let voters = self.voters();
         let connected = voters.iter().filter(|voter| self.are_connected(host, **voter)).count();
         voters.len() < 2 * connected

@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{Origin, World};
-use crate::{HostNo, ServiceNo, invariants::Applied};
+use crate::{HostIndex, ServiceIndex, invariants::Applied};
 
 /// The facts about secrets, kept apart from the fleet's records.
 #[derive(Default)]
@@ -17,16 +17,16 @@ pub(crate) struct SecretsState {
     /// A process that starts with one of these values exits.
     wrong: BTreeSet<BatchId>,
     /// The values that no restart can test: they were staged, or set while the service ran nothing.
-    untested: BTreeSet<(ServiceNo, BatchId)>,
+    untested: BTreeSet<(ServiceIndex, BatchId)>,
     /// The values in each environment file that a host has written.
-    files: BTreeMap<(ServiceNo, Fence), Vec<BatchId>>,
-    revoked: BTreeSet<(ServiceNo, HostId)>,
+    files: BTreeMap<(ServiceIndex, Fence), Vec<BatchId>>,
+    revoked: BTreeSet<(ServiceIndex, HostId)>,
     /// The releases that have exited because of an untested value.
-    pub(crate) failed_untested: BTreeSet<(ServiceNo, ReleaseId)>,
+    pub(crate) failed_untested: BTreeSet<(ServiceIndex, ReleaseId)>,
 }
 
 impl World {
-    pub(super) fn set_secret(&mut self, services: &[ServiceNo], stage: bool, wrong: bool) {
+    pub(super) fn set_secret(&mut self, services: &[ServiceIndex], stage: bool, wrong: bool) {
         for &service in services {
             if self.secrets.revoked.iter().all(|(other, _)| *other != service) {
                 self.grant_all_hosts(service);
@@ -43,29 +43,32 @@ impl World {
         self.ask(services[0], Request::ChangeSecrets(change));
     }
 
-    pub(super) fn unset_secret(&mut self, service: ServiceNo, stage: bool) {
+    pub(super) fn unset_secret(&mut self, service: ServiceIndex, stage: bool) {
         let unset = [format!("KEY{}", self.client_requests % 3)].into();
         self.ask(service, Request::ChangeSecrets(SecretsChange { unset, stage, ..Default::default() }));
     }
 
-    pub(super) fn grant_secrets(&mut self, service: ServiceNo, host: HostNo, revoke: bool) {
+    pub(super) fn grant_secrets(&mut self, service: ServiceIndex, host: HostIndex, revoke: bool) {
         let Some(host) = self.hosts.get(host) else { return };
         let grant = SecretsGrant { hosts: [host.name.clone()].into(), future_hosts: revoke, revoke };
         self.ask(service, Request::GrantSecrets(grant));
     }
 
-    pub(super) fn roll_back_with_secrets(&mut self, service: ServiceNo) {
+    pub(super) fn roll_back_with_secrets(&mut self, service: ServiceIndex) {
         self.ask(service, Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() }));
     }
 
-    fn grant_all_hosts(&mut self, service: ServiceNo) {
+    fn grant_all_hosts(&mut self, service: ServiceIndex) {
         self.ask(service, Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }));
     }
 
     /// After the faults, the operator grants the hosts that wait for it.
     pub(super) fn restore_grants(&mut self) {
         for service in 0..self.services.len() {
-            if self.service_record(service).is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts) {
+            if self
+                .service_record(service)
+                .is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts)
+            {
                 self.grant_all_hosts(service);
             }
         }
@@ -97,12 +100,15 @@ impl World {
     }
 
     /// A host that is in contact with the leader stores the versions that it is assigned, and reports them.
-    pub(super) fn fetch_secrets(&mut self, host: HostNo) {
+    pub(super) fn fetch_secrets(&mut self, host: HostIndex) {
         let name = self.hosts[host].name.clone();
-        for number in (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>() {
+        for number in (0..self.services.len()).filter(|_| self.is_recorded_machine(host)).collect::<Vec<_>>()
+        {
             let service = self.services[number].clone();
             let host_service = self.fleet.hosts[&name].services.get(&service);
-            let Some((host_service, known)) = host_service.zip(self.fleet.services.get(&service)) else { continue };
+            let Some((host_service, known)) = host_service.zip(self.fleet.services.get(&service)) else {
+                continue;
+            };
             let versions = if known.secrets.is_granted(&name) { &known.secrets.versions[..] } else { &[] };
             let held =
                 Held { versions: versions.iter().map(|version| version.id).collect(), ..Held::default() };
@@ -126,7 +132,7 @@ impl World {
     }
 
     /// Whether a process that starts now has a wrong value. Like every fault, that ends when the fleet is to settle.
-    pub(super) fn fails_on_secret(&mut self, service: ServiceNo, release: &Release) -> bool {
+    pub(super) fn fails_on_secret(&mut self, service: ServiceIndex, release: &Release) -> bool {
         let SecretsState { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
         let file =
             release.secrets.and_then(|version| files.get(&(service, version))).filter(|_| !self.settling);

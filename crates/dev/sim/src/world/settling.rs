@@ -7,8 +7,8 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{SimEvent, Instance, World};
-use crate::{SimTime, HostNo, ServiceNo, invariants::p24_jobs};
+use super::{Instance, SimEvent, World};
+use crate::{HostIndex, ServiceIndex, SimTime, invariants::p24_jobs};
 
 /// The time limit for settling, in milliseconds.
 pub(super) const LIMIT: SimTime = 3 * 3600 * 1000;
@@ -59,7 +59,7 @@ impl World {
 
     /// Whether a service later in this round is halted by the release's unknown migration. A retry through an earlier
     /// service would forestall its verdict in every round.
-    fn awaits_verdict_after(&self, number: ServiceNo, release: &model::ReleaseId) -> bool {
+    fn awaits_verdict_after(&self, number: ServiceIndex, release: &model::ReleaseId) -> bool {
         let later = &self.services[number + 1..];
         later.iter().filter_map(|name| self.fleet.services.get(name)?.active()).any(|rollout| {
             matches!(rollout.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
@@ -67,7 +67,7 @@ impl World {
         })
     }
 
-    fn remedies_for(&self, number: ServiceNo) -> Vec<Request> {
+    fn remedies_for(&self, number: ServiceIndex) -> Vec<Request> {
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return Vec::new() };
         let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
         for rollout in [service.active(), service.next()].into_iter().flatten() {
@@ -100,10 +100,10 @@ impl World {
             if host_service.parked.is_some() {
                 requests.push(Request::Admit { host: host.clone() });
             }
-            let is_faulty = self
-                .host_number(host)
-                .zip(host_service.current.as_ref())
-                .is_some_and(|(index, current)| self.release_spec(number, &current.id).defect_on(index).is_some());
+            let is_faulty =
+                self.host_number(host).zip(host_service.current.as_ref()).is_some_and(|(index, current)| {
+                    self.release_spec(number, &current.id).defect_on(index).is_some()
+                });
             let lacks_hosts = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
             if host_service.excluded.is_some() && (lacks_hosts || service.active.is_none() && !is_faulty) {
                 requests.push(Request::Include { host: host.clone() });
@@ -117,10 +117,11 @@ impl World {
                 self.instances(self.front(host_index, number))
                     .any(|instance| self.standing(instance) == TargetHealth::Absent && self.serves(instance))
             });
-            let quiet = service.active.is_none() && host_service.change.is_none() && host_service.parked.is_none();
+            let quiet =
+                service.active.is_none() && host_service.change.is_none() && host_service.parked.is_none();
             if quiet
                 && lost
-                && self.scenario.service(number).headful
+                && self.scenario.service(number).has_balancer
                 && host_service.availability == Availability::Out
             {
                 requests.push(Request::Drain { host: host.clone() });
@@ -130,7 +131,7 @@ impl World {
     }
 
     /// Hosts that are down can use up the budget. The operator then aborts the rollout, or excludes them.
-    fn budget_remedies(&self, number: ServiceNo, service: &Service) -> Vec<Request> {
+    fn budget_remedies(&self, number: ServiceIndex, service: &Service) -> Vec<Request> {
         let name = &self.services[number];
         let spent = self.leaders.last().is_some_and(|leader| {
             leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
@@ -138,10 +139,9 @@ impl World {
         match service.active() {
             Some(active) if spent && !active.goes_back() => vec![Request::Abort { leave: false }],
             _ if spent => {
-                let out = self
-                    .fleet
-                    .declaring(name)
-                    .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.change.is_none());
+                let out = self.fleet.declaring(name).filter(|(_, host_service)| {
+                    host_service.counts_toward_capacity() && host_service.change.is_none()
+                });
                 let out = out.filter(|(_, host_service)| host_service.availability != Availability::In);
                 out.map(|(host, _)| Request::Exclude { host: host.clone() }).collect()
             }
@@ -161,7 +161,7 @@ impl World {
             })
     }
 
-    fn host_is_settled(&self, host: HostNo, number: ServiceNo) -> bool {
+    fn host_is_settled(&self, host: HostIndex, number: ServiceIndex) -> bool {
         let node = &self.hosts[host];
         let Some(agent) = &node.agent else { return false };
         let ledger = agent.machines[number].host.ledger();
@@ -174,8 +174,10 @@ impl World {
         // A stuck host whose slot was broken counts as settled if it has nothing left to try: no release has
         // completed, the completed one has failed here, or its old release is faulty here.
         let stuck = ledger.change.as_ref().is_some_and(|change| matches!(change.phase, Phase::Stuck { .. }));
-        let is_faulty =
-            ledger.serving.as_ref().is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
+        let is_faulty = ledger
+            .serving
+            .as_ref()
+            .is_some_and(|it| self.release_spec(number, &it.id).defect_on(host).is_some());
         let has_no_target =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
         let is_idle = ledger.change.is_none() && ledger.other().is_none()
@@ -210,7 +212,7 @@ impl World {
     }
 
     /// Whether a host receives and answers requests.
-    pub(crate) fn is_in_service(&self, host: HostNo, service: ServiceNo) -> bool {
+    pub(crate) fn is_in_service(&self, host: HostIndex, service: ServiceIndex) -> bool {
         let mut sides = Instance::both(host, service).into_iter();
         sides.any(|side| self.instances(side).all(|instance| self.is_instance_in_service(instance)))
     }
@@ -218,7 +220,7 @@ impl World {
     /// Whether an instance receives and answers requests.
     pub(crate) fn is_instance_in_service(&self, instance: Instance) -> bool {
         let spec = self.scenario.service(instance.service);
-        if spec.headful {
+        if spec.has_balancer {
             return self.routes(instance) && self.serves(instance);
         }
         let runs = self.keeper(instance).process().is_some_and(|process| !process.stopping);

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::World;
-use crate::{Rng, HostNo, ServiceNo};
+use crate::{HostIndex, Rng, ServiceIndex};
 
 /// How long a host's prestart checks keep the same result.
 const PRESTART_PERIOD_MS: u64 = 20_000;
@@ -16,8 +16,8 @@ const PRESTART_PERIOD_MS: u64 = 20_000;
 impl World {
     pub(super) fn stage(
         &mut self,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         release: &Release,
     ) -> Result<(), ObservedFault> {
         let node = &mut self.hosts[host];
@@ -34,8 +34,8 @@ impl World {
     /// Verifies a staged release, and unstages it if it is corrupted.
     pub(super) fn verify_staged(
         &mut self,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         release: &ReleaseId,
     ) -> Result<(), ObservedFault> {
         let disk = &mut self.hosts[host].disks[service];
@@ -51,7 +51,7 @@ impl World {
     }
 
     /// The result of a prestart check. Until the faults end, it sometimes fails for one release or for all.
-    pub(super) fn prestart_check(&self, host: HostNo, releases: &[Release]) -> PrestartResult {
+    pub(super) fn prestart_check(&self, host: HostIndex, releases: &[Release]) -> PrestartResult {
         let period = ((self.at / PRESTART_PERIOD_MS) << 16) + host as u64;
         let mut rng = Rng::new(self.scenario.seed ^ period, 5);
         if self.settling || !rng.one_in(8) {
@@ -70,8 +70,8 @@ impl World {
 
     pub(super) fn collect(
         &mut self,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         keep: &BTreeSet<ReleaseId>,
     ) -> Vec<ReleaseId> {
         let staged = &mut self.hosts[host].disks[service].staged;

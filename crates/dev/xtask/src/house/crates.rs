@@ -21,11 +21,7 @@ fn check_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Probl
         let path = metadata.relative(&target.src_path);
         let starts_with_docs = tree.text(path)?.trim_start().starts_with("//!");
         (!starts_with_docs).then(|| {
-            Problem::at(
-                path,
-                1,
-                "starts without `//!` docs; describe its purpose, guarantees and scope",
-            )
+            Problem::at(path, 1, "starts without `//!` docs; describe its purpose, guarantees and scope")
         })
     });
     undescribed.into_iter().chain(undocumented).collect()

@@ -29,9 +29,7 @@ fn problems(listed: &str, tree: &Tree) -> Vec<Problem> {
         let lines = (1..).zip(text.lines());
         let found = lines.filter(|(_, line)| LINUX_PATHS.iter().any(|path| line.contains(path)));
         found.map(move |(number, _)| {
-            let text = format!(
-                "only Linux has this path, but {PACKAGE} must also work on macOS"
-            );
+            let text = format!("only Linux has this path, but {PACKAGE} must also work on macOS");
             Problem::at(path, number, text)
         })
     });

@@ -46,7 +46,8 @@ impl Tree {
                     self.descend(root, &path)?;
                 }
             } else if kind.is_file() {
-                let is_read = path.extension().is_some_and(|end| TEXT_EXTENSIONS.iter().any(|read| end == *read));
+                let is_read =
+                    path.extension().is_some_and(|end| TEXT_EXTENSIONS.iter().any(|read| end == *read));
                 if is_read {
                     let text = fs::read_to_string(entry.path());
                     let text = text.with_context(|| format!("read {}", entry.path().display()))?;

@@ -69,20 +69,36 @@ fn upward_dependency_is_reported_with_fix() {
     let found = found("model", &[internal("ports")]);
     assert_one_problem(
         &found,
-        &["crates/model/Cargo.toml: model -> ports in [dependencies]", "no workspace crate", "change ALLOWED"],
+        &[
+            "crates/model/Cargo.toml: model -> ports in [dependencies]",
+            "no workspace crate",
+            "change ALLOWED",
+        ],
     );
 }
 
 #[test]
 fn dev_and_build_dependencies_are_checked() {
-    assert_one_problem(&found("probe", &[of_kind("dev", internal("raft"))]), &["probe -> raft in [dev-dependencies]"]);
-    assert_one_problem(&found("probe", &[of_kind("build", internal("api"))]), &["probe -> api in [build-dependencies]"]);
-    assert_one_problem(&found("cli", &[of_kind("dev", external("openraft"))]), &["openraft is only for raft"]);
+    assert_one_problem(
+        &found("probe", &[of_kind("dev", internal("raft"))]),
+        &["probe -> raft in [dev-dependencies]"],
+    );
+    assert_one_problem(
+        &found("probe", &[of_kind("build", internal("api"))]),
+        &["probe -> api in [build-dependencies]"],
+    );
+    assert_one_problem(
+        &found("cli", &[of_kind("dev", external("openraft"))]),
+        &["openraft is only for raft"],
+    );
 }
 
 #[test]
 fn confined_crates_are_rejected_elsewhere() {
-    assert_eq!(found("raft", &[external("openraft"), external("redb"), external("tonic")]), Vec::<String>::new());
+    assert_eq!(
+        found("raft", &[external("openraft"), external("redb"), external("tonic")]),
+        Vec::<String>::new()
+    );
     assert_one_problem(&found("agent", &[external("redb")]), &["agent -> redb", "only for raft"]);
     assert_one_problem(
         &found("supervisor", &[external("tonic-health")]),
@@ -109,7 +125,10 @@ fn external_crate_may_share_a_workspace_name() {
 
 #[test]
 fn unlisted_crate_fails() {
-    assert_one_problem(&found("extras", &[]), &["crates/extras/Cargo.toml: crate extras is not in the layers"]);
+    assert_one_problem(
+        &found("extras", &[]),
+        &["crates/extras/Cargo.toml: crate extras is not in the layers"],
+    );
 }
 
 #[test]

@@ -112,8 +112,8 @@ fn switched(original: &str, bugs: &[Bug<'_>]) -> Result<String> {
     let mut code = String::new();
     for (name, edit) in bugs {
         let replacement = edit.plant.as_ref().filter(|_| edit.text.is_none());
-        let replacement =
-            replacement.with_context(|| format!("{name} must set `plant`, or set `text` and be the only edit here"))?;
+        let replacement = replacement
+            .with_context(|| format!("{name} must set `plant`, or set `text` and be the only edit here"))?;
         code += &format!("if crate::planted::is({name:?}) {{ {replacement} }} else ");
     }
     code += &format!("{{ {original} }}");

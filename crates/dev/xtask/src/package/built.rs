@@ -92,9 +92,7 @@ pub(super) fn for_linux(shell: &Shell, target_directory: &Path, triple: &str) ->
     }
     let python = python::environment(shell, ZIG, &target_directory.join("packaging/zig"))?;
     add_target(triple)?;
-    eprintln!(
-        "package: building with AWS support; the first time takes many minutes, and 9 GB of memory"
-    );
+    eprintln!("package: building with AWS support; the first time takes many minutes, and 9 GB of memory");
     let mut command = shell.cargo([
         "zigbuild",
         "--locked",
@@ -135,7 +133,9 @@ fn with_native_programs(shell: &Shell, target_directory: &Path, triple: &str) ->
     let native_programs = if is_native(triple) {
         target_directory.join(triple).join(build::DIST)
     } else {
-        let Some(cli) = build::executable(shell, MAN_PAGE_PACKAGES, "dev", "deployinator")? else { return Ok(None) };
+        let Some(cli) = build::executable(shell, MAN_PAGE_PACKAGES, "dev", "deployinator")? else {
+            return Ok(None);
+        };
         cli.parent().context("find the folder of the programs for this machine")?.to_owned()
     };
     Ok(Some(Built {

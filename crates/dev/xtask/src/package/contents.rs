@@ -13,7 +13,8 @@ use crate::shell::describe;
 
 pub(super) const PROGRAMS: [&str; 3] = ["deployinator", "deployinatord", "deployinatord-keeper"];
 /// The programs that generate manual pages and completions. A Mac cannot run the agent.
-const MAN_PAGE_PROGRAMS: &[&str] = if IS_ON_LINUX { &["deployinator", "deployinatord"] } else { &["deployinator"] };
+const MAN_PAGE_PROGRAMS: &[&str] =
+    if IS_ON_LINUX { &["deployinator", "deployinatord"] } else { &["deployinator"] };
 /// Each shell, with its completion directory and the prefix and suffix of the file name.
 const SHELLS: [(&str, &str, &str, &str); 3] = [
     ("bash", "share/bash-completion/completions", "", ""),

@@ -17,10 +17,7 @@ const SCRIPTS: [&str; 3] = ["common.sh", "inside.sh", "user.sh"];
 
 /// Installs the prerequisites.
 pub(super) fn prepare() -> Result<()> {
-    ensure!(
-        lab::is_root(),
-        "a trial starts a container: run this as root"
-    );
+    ensure!(lab::is_root(), "a trial starts a container: run this as root");
     setup::ensure("trial")
 }
 

@@ -47,7 +47,8 @@ impl Terraform {
             install(shell, &installed)?;
         }
         let from_conda = || find_program(installed.join("bin/terraform").as_ref());
-        let (program, version) = on_path.or_else(from_conda).context("conda-forge's terraform does not run")?;
+        let (program, version) =
+            on_path.or_else(from_conda).context("conda-forge's terraform does not run")?;
         let mirror = match mirror {
             Some(found) => Some(found),
             None => find_mirror(&[installed.join("plugins")])?,

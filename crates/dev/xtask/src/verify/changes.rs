@@ -64,7 +64,9 @@ impl Changes {
         crates.retain(|_, folder| {
             has(folder)
                 || WORKSPACE_FILES.iter().any(|file| has(file.as_ref()))
-                || EXTERNAL_SOURCES.iter().any(|(outside, owner)| folder == Path::new(owner) && has(outside.as_ref()))
+                || EXTERNAL_SOURCES
+                    .iter()
+                    .any(|(outside, owner)| folder == Path::new(owner) && has(outside.as_ref()))
         });
         Self { root: root.to_owned(), files, crates }
     }
@@ -121,6 +123,9 @@ mod tests {
             changes.selects(&Test { program: &Program::of(program, folder.as_ref(), &[]), name })
         };
         assert!(selects("api", "/r/crates/api", "a") && !selects("cli/it", "/r/crates/cli", "a"));
-        assert!(selects(CLUSTER, "/r/tests", "observability::logs::a") && !selects(CLUSTER, "/r/tests", "rollout::a"));
+        assert!(
+            selects(CLUSTER, "/r/tests", "observability::logs::a")
+                && !selects(CLUSTER, "/r/tests", "rollout::a")
+        );
     }
 }

@@ -52,7 +52,11 @@ impl fmt::Display for Problem {
 
 impl From<CommandResult> for StepResult {
     fn from(ran: CommandResult) -> Self {
-        if ran.succeeded { Self::Passed { notes: Vec::new() } } else { Self::Failed { report: ran.unprinted_output } }
+        if ran.succeeded {
+            Self::Passed { notes: Vec::new() }
+        } else {
+            Self::Failed { report: ran.unprinted_output }
+        }
     }
 }
 
@@ -92,7 +96,9 @@ mod tests {
     #[test]
     fn problems_are_reported_in_file_order() {
         let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::of("a.rs", "long")];
-        let StepResult::Failed { report } = StepResult::from_problems(problems) else { panic!("expected a failure") };
+        let StepResult::Failed { report } = StepResult::from_problems(problems) else {
+            panic!("expected a failure")
+        };
         assert_eq!(report, "a.rs: long\nb.rs:3: bad");
     }
 }

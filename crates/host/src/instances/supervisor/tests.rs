@@ -66,7 +66,10 @@ fn running_release(observation: &Observation) -> Option<(&str, u64)> {
 async fn each_instance_has_own_port_and_index() {
     let fixture = Fixture::new();
     let observation = fixture.agent(3).start(&launch(2, "a")).await.unwrap();
-    assert_eq!((running_release(&observation), observation.instances.len(), fixture.running_count()), (Some(("a", 2)), 3, 3));
+    assert_eq!(
+        (running_release(&observation), observation.instances.len(), fixture.running_count()),
+        (Some(("a", 2)), 3, 3)
+    );
     for (number, keeper) in fixture.keepers.iter().take(3).enumerate() {
         let started = keeper.started();
         let environment = &started.first().expect("the instance should have started").environment;
@@ -91,7 +94,11 @@ async fn an_interrupted_start_is_resumed_and_restarts_nothing() {
         let observation = agent.observe().await.unwrap();
         assert_eq!(running_release(&observation), (done == 3).then_some(("b", 2)), "after {done} of 3");
         let observation = agent.start(&launch(2, "b")).await.unwrap();
-        assert_eq!((running_release(&observation), fixture.running_count()), (Some(("b", 2)), 3), "after {done} of 3");
+        assert_eq!(
+            (running_release(&observation), fixture.running_count()),
+            (Some(("b", 2)), 3),
+            "after {done} of 3"
+        );
         for (number, pid) in pids.into_iter().enumerate().filter_map(|(n, pid)| Some((n, pid?))) {
             assert_eq!(fixture.pids()[number], Some(pid), "instance {number} should not restart");
         }
@@ -161,7 +168,11 @@ async fn failed_instance_leaves_start_incomplete() {
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused}");
     let observation = agent.observe().await.unwrap();
     assert_eq!(observation.process, Process::Stopped);
-    assert_eq!(observation.instances.iter().filter(|one| one.is_running()).count(), 2, "the state should be reported");
+    assert_eq!(
+        observation.instances.iter().filter(|one| one.is_running()).count(),
+        2,
+        "the state should be reported"
+    );
     // The rollback carries the same fence.
     assert_eq!(agent.stop(fence(2), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(fixture.running_count(), 0);
@@ -184,10 +195,18 @@ async fn new_count_applies_only_after_full_stop() {
         assert_eq!(fixture.pids(), pids, "{before} to {after}");
         let change = observation.change;
         let observation = agent.stop(fence(2), GRACE).await.unwrap();
-        assert_eq!((observation.process, fixture.running_count()), (Process::Stopped, 0), "{before} to {after}");
+        assert_eq!(
+            (observation.process, fixture.running_count()),
+            (Process::Stopped, 0),
+            "{before} to {after}"
+        );
         let observation = agent.start(&launch(2, "a")).await.unwrap();
         assert_eq!((running_release(&observation), fixture.running_count()), (Some(("a", 2)), after));
-        assert!(change < observation.change, "the count of changes never falls: {change} {}", observation.change);
+        assert!(
+            change < observation.change,
+            "the count of changes never falls: {change} {}",
+            observation.change
+        );
         // The next agent finds the same state.
         assert_eq!(running_release(&fixture.agent(before).observe().await.unwrap()), Some(("a", 2)));
     }
@@ -201,7 +220,10 @@ async fn the_exit_of_any_instance_is_reported() {
         let observation = agent.start(&launch(revision, "a")).await.unwrap();
         let wait = agent.changed(observation.change);
         fixture.keepers[exiting].exit(Exit::Code(9));
-        let changed = tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the exit should be reported").unwrap();
+        let changed = tokio::time::timeout(Duration::from_secs(20), wait)
+            .await
+            .expect("the exit should be reported")
+            .unwrap();
         assert!(matches!(changed.process, Process::Exited { exit: Exit::Code(9), .. }), "{changed:?}");
         agent.stop(fence(revision + 1), GRACE).await.unwrap();
     }
@@ -217,7 +239,11 @@ async fn keeper_fault_is_returned_with_instance_number() {
     agent.start(&launch(1, "a")).await.unwrap();
     fixture.keepers[1].fail(1);
     agent.stop(fence(2), GRACE).await.unwrap_err();
-    assert_eq!(running_release(&agent.observe().await.unwrap()), Some(("a", 1)), "a failed stop should leave it running");
+    assert_eq!(
+        running_release(&agent.observe().await.unwrap()),
+        Some(("a", 1)),
+        "a failed stop should leave it running"
+    );
 }
 
 #[tokio::test]

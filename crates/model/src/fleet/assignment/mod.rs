@@ -217,7 +217,11 @@ mod tests {
             fixture.start_wave(&[1]);
             fixture.grant(1).unwrap();
             fixture.begin_change(1);
-            assert_eq!(kept_and_completed(&fixture).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
+            assert_eq!(
+                kept_and_completed(&fixture).0,
+                [id("b"), id("c"), id(bad)].into(),
+                "while {bad} is rolled out"
+            );
             fixture.report_failed(1);
             fixture.report_reverted(1);
             let rollout = fixture.active();

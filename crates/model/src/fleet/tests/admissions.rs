@@ -24,7 +24,10 @@ fn admit_cancels_an_unstarted_drain() {
     fixture.ask(Request::Drain { host: h(1) });
     fixture.step(Step::Park { host: h(1) }).unwrap();
     fixture.ask(Request::Admit { host: h(1) });
-    assert_eq!((&fixture.host_service(1).change, fixture.host_service(1).availability), (&None, Availability::In));
+    assert_eq!(
+        (&fixture.host_service(1).change, fixture.host_service(1).availability),
+        (&None, Availability::In)
+    );
 }
 
 #[test]
@@ -71,7 +74,10 @@ fn admit_does_not_start_a_quarantined_release() {
     let change = fixture.fleet.assignment(&h(1)).services[&web()].change.clone().unwrap();
     assert_eq!((change.to, change.park), (None, false), "a failed release must not start");
     fixture.finish_change(1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).availability), (None, Availability::Out));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).availability),
+        (None, Availability::Out)
+    );
     assert!(fixture.host_service(1).counted, "h1 should still count toward capacity");
 }
 
@@ -125,7 +131,8 @@ fn repeated_include_keeps_the_rollback_turn() {
 
 #[test]
 fn exclude_then_include_continues_the_rollback_turn() {
-    for (mut fixture, expected) in [(Fixture::serving(2), PartState::Pending), (Fixture::at_newest_level(2), PartState::Changing)]
+    for (mut fixture, expected) in
+        [(Fixture::serving(2), PartState::Pending), (Fixture::at_newest_level(2), PartState::Changing)]
     {
         fixture.push_and_stage("b");
         fixture.start_wave(&[1]);

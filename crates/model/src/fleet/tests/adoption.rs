@@ -72,7 +72,10 @@ fn mixed_hosts_stay_unchanged_in_any_join_order() {
         let new = adopted(order.map(|host| (host, holdings(&old, host))));
         assert!(new.service().mixed, "{order:?}");
         assert_eq!(new.service().completed, [release("a")], "{order:?}");
-        assert!(new.host_service(1).counted && new.host_service(2).counted, "only uncounted hosts converge while mixed");
+        assert!(
+            new.host_service(1).counted && new.host_service(2).counted,
+            "only uncounted hosts converge while mixed"
+        );
     }
 }
 

@@ -17,7 +17,9 @@ fn second_rollback_with_the_same_basis_is_refused() {
     let mut fixture = Fixture::at_newest_level(2);
     fixture.deploy("b");
     let basis = fixture.basis();
-    let Reply::Accepted(first) = fixture.ask_with_basis(basis, Request::Rollback) else { panic!("not accepted") };
+    let Reply::Accepted(first) = fixture.ask_with_basis(basis, Request::Rollback) else {
+        panic!("not accepted")
+    };
     assert_refused(&fixture.ask_with_basis(basis, Request::Rollback), "outdated");
     assert_refused(&fixture.ask_with_basis(basis, Request::Abort { leave: false }), "outdated");
     assert_eq!(fixture.ask(Request::Rollback), Reply::Joined(first), "a caller without a basis joins it");

@@ -112,7 +112,11 @@ fn terminating_host_drains_without_a_free_slot() {
         assert_eq!(fixture.apply(Act::Ask { service, by, request }), Reply::Done);
     }
     assert_eq!(fixture.step(Step::Park { host: h(2) }), Ok(()));
-    assert_eq!(requests(Some(&notice), &h(2), &fixture.fleet.assignment(&h(2))), [], "the requests are not repeated");
+    assert_eq!(
+        requests(Some(&notice), &h(2), &fixture.fleet.assignment(&h(2))),
+        [],
+        "the requests are not repeated"
+    );
 }
 
 #[test]

@@ -75,7 +75,10 @@ fn infrastructure_failure_gives_the_host_another_turn() {
     fixture.report_reverted(1);
     assert_eq!(fixture.part(rollout, 1), PartState::Pending);
     let host_service = fixture.host_service(1);
-    assert_eq!((host_service.abandoned, host_service.abandoned_reason.as_deref()), (1, Some("probe answered 503")));
+    assert_eq!(
+        (host_service.abandoned, host_service.abandoned_reason.as_deref()),
+        (1, Some("probe answered 503"))
+    );
     assert_eq!((host_service.current_id(), host_service.availability), (Some(&id("a")), Availability::In));
     assert!(fixture.service().quarantine.is_empty());
     fixture.grant(1).unwrap();
@@ -92,7 +95,10 @@ fn abandoned_drain_keeps_the_host_in_service() {
     assert_eq!(fixture.host_service(1).availability, Availability::Out);
     assert_eq!(fixture.report(1, Report::Abandoned { fence, reason: "drain".into() }), Reply::Done);
     assert_eq!(fixture.part(rollout, 1), PartState::Pending);
-    assert_eq!((fixture.host_service(1).abandoned, fixture.host_service(1).availability), (1, Availability::In));
+    assert_eq!(
+        (fixture.host_service(1).abandoned, fixture.host_service(1).availability),
+        (1, Availability::In)
+    );
 }
 
 #[test]
@@ -123,7 +129,10 @@ fn repeated_failure_report_counts_once() {
 fn failure_of_an_unstarted_change_is_refused() {
     let mut fixture = granted();
     let fence = fixture.fence(1);
-    assert_refused(&fixture.report(1, Report::Failed { fence, failure: failure(Cause::Release) }), "outdated");
+    assert_refused(
+        &fixture.report(1, Report::Failed { fence, failure: failure(Cause::Release) }),
+        "outdated",
+    );
     assert_refused(&fixture.report(1, Report::Stuck { fence, failure: failure(Cause::Release) }), "outdated");
 }
 
@@ -176,7 +185,10 @@ fn maintenance_takes_slot_until_host_is_admitted() {
     assert!(!fixture.fleet.assignment(&h(1)).services[&web()].change.as_ref().unwrap().park);
     fixture.report_phases(1, &[Starting, Probing, Joining, Soaking]);
     fixture.finish_change(1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).availability), (Some(&id("a")), Availability::In));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).availability),
+        (Some(&id("a")), Availability::In)
+    );
     assert_eq!(fixture.step(Step::Park { host: h(2) }), Ok(()));
 }
 

@@ -157,7 +157,12 @@ fn channel_records_are_bounded() {
     let mut fixture = Fixture::serving(2);
     for number in 0..10 {
         let channel = format!("file:/{number}");
-        fixture.ask(Request::Follow(ChannelReading { channel, before: None, mark: "m".into(), found: unfit() }));
+        fixture.ask(Request::Follow(ChannelReading {
+            channel,
+            before: None,
+            mark: "m".into(),
+            found: unfit(),
+        }));
     }
     assert_eq!(fixture.service().channels.len(), CHANNELS_KEPT);
     assert!(fixture.service().channels.contains_key("file:/9"));

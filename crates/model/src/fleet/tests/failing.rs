@@ -47,7 +47,9 @@ fn failure_rolls_the_fleet_back() {
     assert_eq!(fixture.step(Step::Complete { rollout: by }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::RolledBack));
     assert_eq!(Outcome::RolledBack.exit_code(), 1);
-    assert!(fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a"))));
+    assert!(
+        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
+    );
 }
 
 #[test]
@@ -171,7 +173,10 @@ fn on_failure_pause_waits_for_an_operator() {
     fixture.ask(Request::Abort { leave: false });
     let by = assert_rolling_back(&fixture, rollout);
     fixture.finish_rollout();
-    assert_eq!((fixture.outcome(by), fixture.outcome(rollout)), (Some(&Outcome::Completed), Some(&Outcome::Aborted)));
+    assert_eq!(
+        (fixture.outcome(by), fixture.outcome(rollout)),
+        (Some(&Outcome::Completed), Some(&Outcome::Aborted))
+    );
 
     let (mut fixture, rollout) = mid_rollout(pause);
     fixture.report_failed(2);
@@ -205,7 +210,10 @@ fn first_rollout_that_fails_leaves_nothing_running() {
     assert_eq!(fixture.step(Step::Complete { rollout: by }), Ok(()));
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed));
     assert_eq!(Outcome::Failed.exit_code(), 1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).availability), (None, Availability::Out));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).availability),
+        (None, Availability::Out)
+    );
     assert_eq!(fixture.service().last_completed(), None);
 }
 
@@ -320,7 +328,11 @@ fn rollback_to_no_release_spends_no_budget() {
     fixture.report_failed(4);
     fixture.report_reverted(4);
     fixture.finish_rollout();
-    assert_eq!(fixture.outcome(rollout), Some(&Outcome::Failed), "with one slot, and three hosts to take down");
+    assert_eq!(
+        fixture.outcome(rollout),
+        Some(&Outcome::Failed),
+        "with one slot, and three hosts to take down"
+    );
 }
 
 #[test]

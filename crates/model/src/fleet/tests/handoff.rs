@@ -18,7 +18,8 @@ fn changing(level: u32, wave: &[u32]) -> (Fixture, Act) {
     fixture.begin_change(1);
     let mut sightings = planner::Sightings::new(Duration::from_secs(5), Timestamp(0));
     (1..=4).for_each(|host| sightings.hear(&h(host), Timestamp(0)));
-    let mut act = Act::Report { host: h(1), service: web(), report: Report::Changed { fence: fixture.fence(1) } };
+    let mut act =
+        Act::Report { host: h(1), service: web(), report: Report::Changed { fence: fixture.fence(1) } };
     planner::plan(&fixture.fleet, &sightings, Timestamp(0)).successors.add_to(&mut act);
     (fixture, act)
 }

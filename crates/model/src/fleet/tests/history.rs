@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 
 use super::{
-    format::{sample_acts, populated_fleet},
+    format::{populated_fleet, sample_acts},
     *,
 };
 

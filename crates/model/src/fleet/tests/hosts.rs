@@ -51,7 +51,10 @@ fn departed_host_reenrols_as_new() {
     fixture.terminate(2);
     assert_eq!(fixture.apply(Act::Enrol(enrolment(2, "another state"))), Reply::Done);
     let host_service = fixture.host_service(2);
-    assert_eq!((host_service.current_id(), host_service.counted, host_service.staged.len()), (None, false, 0));
+    assert_eq!(
+        (host_service.current_id(), host_service.counted, host_service.staged.len()),
+        (None, false, 0)
+    );
 }
 
 #[test]
@@ -59,7 +62,11 @@ fn terminated_host_cannot_reenrol() {
     let mut fixture = Fixture::serving(2);
     fixture.terminate(2);
     assert_refused(&fixture.apply(Act::Enrol(enrolment(2, "state-2"))), "terminated");
-    assert_eq!(fixture.fleet.hosts[&h(2)].departed, Some(Evidence::Terminated), "the departure stays recorded");
+    assert_eq!(
+        fixture.fleet.hosts[&h(2)].departed,
+        Some(Evidence::Terminated),
+        "the departure stays recorded"
+    );
     let rollout = fixture.push_accepted("b");
     assert!(!fixture.rollout(rollout).parts.contains_key(&h(2)), "no rollout waits for it");
     // An operator may remove a live host by mistake. It then enrols as a new host.
@@ -170,7 +177,10 @@ fn agent_below_the_fleet_level_is_refused() {
     assert_eq!(fixture.fleet.hosts, before.hosts);
     assert_eq!(fixture.fleet.events, before.events);
     // This build does not support the new level, so it must stop applying entries.
-    assert_eq!(fixture.fleet.check_supported(), Err(UnsupportedLevel { knows: SUPPORTED_LEVEL, at: NEXT_LEVEL }));
+    assert_eq!(
+        fixture.fleet.check_supported(),
+        Err(UnsupportedLevel { knows: SUPPORTED_LEVEL, at: NEXT_LEVEL })
+    );
     fixture.apply(Act::Enrol(Enrolment { level: NEXT_LEVEL, ..enrolment(3, "state-3") }));
     assert!(fixture.fleet.hosts.contains_key(&h(3)));
 }

@@ -260,7 +260,9 @@ fn downtime_waits_for_a_running_job() {
     let (mut fixture, run) = running();
     let rollout = stage(&mut fixture, with_job("m", 10), true);
     let stop = Step::StopHost { rollout, host: h(2) };
-    assert!(fixture.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1"));
+    assert!(
+        fixture.step(stop.clone()).unwrap_err().to_string().contains("the job mail of web is running on h1")
+    );
     succeed(&mut fixture, &run, 1);
     fixture.step(stop).unwrap();
     assert_eq!(wait(&fixture, 20), Some(JobWait::Downtime));

@@ -13,7 +13,10 @@ fn joiner_converges_on_the_last_completed_release() {
     assert_eq!(fixture.step(Step::Converge { host: h(3) }), Ok(()));
     assert_step_refused(&fixture.step(Step::Converge { host: h(3) }), "host not free");
     fixture.finish_change(3);
-    assert_eq!((fixture.host_service(3).current_id(), fixture.host_service(3).counted), (Some(&id("a")), true));
+    assert_eq!(
+        (fixture.host_service(3).current_id(), fixture.host_service(3).counted),
+        (Some(&id("a")), true)
+    );
 }
 
 #[test]

@@ -102,7 +102,9 @@ fn failure_ends_the_rollout_and_quarantines() {
     assert_eq!(fixture.outcome(rollout), Some(&Outcome::FailedInMigration));
     assert_eq!(Outcome::FailedInMigration.exit_code(), 1);
     assert_refused(&fixture.push("m1"), "quarantined");
-    assert!(fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a"))));
+    assert!(
+        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("a")))
+    );
 }
 
 #[test]

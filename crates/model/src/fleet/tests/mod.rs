@@ -28,9 +28,9 @@ mod proposals;
 mod quarantine;
 mod queue;
 mod rebuild;
-mod revoked_grants;
 mod removal;
 mod reports;
+mod revoked_grants;
 mod setbacks;
 mod signatures;
 mod staging;
@@ -226,7 +226,12 @@ impl Fixture {
         self.report_availability(host, Availability::Out, cause)
     }
 
-    pub(super) fn report_availability(&mut self, host: u32, availability: Availability, cause: Cause) -> Reply {
+    pub(super) fn report_availability(
+        &mut self,
+        host: u32,
+        availability: Availability,
+        cause: Cause,
+    ) -> Reply {
         let reason = "it was seen".to_owned();
         self.report(host, Report::Availability { availability, cause, reason, tail: "".into(), of: None })
     }

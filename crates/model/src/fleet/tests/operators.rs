@@ -41,7 +41,10 @@ fn pause_revokes_only_unstarted_grants() {
     fixture.grant(2).unwrap();
     fixture.begin_change(1);
     fixture.ask(Request::Pause);
-    assert_eq!((fixture.host_service(2).change.clone(), fixture.part(rollout, 2)), (None, PartState::Pending));
+    assert_eq!(
+        (fixture.host_service(2).change.clone(), fixture.part(rollout, 2)),
+        (None, PartState::Pending)
+    );
     assert_step_refused(&fixture.grant(2), "outdated");
     fixture.finish_change(1);
     fixture.ask(Request::Resume);
@@ -145,7 +148,10 @@ fn restart_takes_every_host_through_a_change() {
     let Reply::Accepted(rollout) = fixture.ask(Request::Restart) else { panic!("refused") };
     assert_refused(&fixture.ask(Request::Restart), "busy");
     fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
-    assert_eq!((fixture.part(rollout, 1), fixture.part(rollout, 2)), (PartState::Pending, PartState::Pending));
+    assert_eq!(
+        (fixture.part(rollout, 1), fixture.part(rollout, 2)),
+        (PartState::Pending, PartState::Pending)
+    );
     fixture.start_wave(&[1]);
     fixture.grant(1).unwrap();
     fixture.begin_change(1);
@@ -184,7 +190,9 @@ fn break_grant_requires_the_current_fence() {
     let break_grant = |lock, fence| Request::BreakGrant { lock, fence };
     let slot = |n| Lock::SlotOf(h(n));
     // Try another host's fence, and one that was never issued.
-    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(3), fence)) else { panic!("expected a refusal") };
+    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(3), fence)) else {
+        panic!("expected a refusal")
+    };
     let held =
         format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
     assert_eq!(refusal.to_string(), held);
@@ -193,7 +201,9 @@ fn break_grant_requires_the_current_fence() {
     fixture.grant(2).unwrap();
     let new_fence = fixture.fence(2);
     assert_ne!(new_fence, fence);
-    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(2), fence)) else { panic!("expected a refusal") };
+    let Reply::Refused(refusal) = fixture.ask(break_grant(slot(2), fence)) else {
+        panic!("expected a refusal")
+    };
     assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
     assert_eq!(fixture.fence(2), new_fence, "the newer grant must survive");
     assert_eq!(fixture.ask(break_grant(slot(2), new_fence)), Reply::Done);

@@ -99,5 +99,8 @@ fn endings_outlast_the_history_and_are_bounded() {
         fixture.push_accepted("b");
         fixture.ask(Request::Abort { leave: false });
     }
-    assert_eq!((fixture.fleet.outbox.endings.len(), fixture.fleet.outbox.targets["a"].dropped), (MESSAGES_KEPT, 1));
+    assert_eq!(
+        (fixture.fleet.outbox.endings.len(), fixture.fleet.outbox.targets["a"].dropped),
+        (MESSAGES_KEPT, 1)
+    );
 }

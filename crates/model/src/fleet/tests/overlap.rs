@@ -23,10 +23,15 @@ fn order_after(before: impl FnOnce(&mut Fixture) -> Reply) -> Order {
 #[test]
 fn order_depends_on_host_policy_and_proven_port() {
     let drains = |fixture: &mut Fixture, release| {
-        fixture.report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id(release)), warm: true }))
+        fixture
+            .report(1, Report::Overlap(Overlap { port: Some(180), retiring: Some(id(release)), warm: true }))
     };
     let replace = Request::SetPolicy { policy: Policy { beside: false, ..policy(1) } };
-    assert_eq!(order_after(|fixture| fixture.mark_silent(1)), Order::Trial, "a silent host may be in service");
+    assert_eq!(
+        order_after(|fixture| fixture.mark_silent(1)),
+        Order::Trial,
+        "a silent host may be in service"
+    );
     assert_eq!(order_after(|fixture| fixture.ask(replace)), Order::Replace);
     for (now, order) in [(180, Order::Beside), (181, Order::Trial)] {
         let proven = |fixture: &mut Fixture| {

@@ -51,7 +51,11 @@ fn proposals_are_keyed_by_proposer_and_sequence() {
 fn proposals_may_arrive_out_of_order() {
     let mut fixture = Fixture::undeployed(1);
     for sequence in [3, 1, 2] {
-        assert_eq!(fixture.send(&command("ci", sequence, Act::Silent { host: h(1) })), Reply::Done, "{sequence}");
+        assert_eq!(
+            fixture.send(&command("ci", sequence, Act::Silent { host: h(1) })),
+            Reply::Done,
+            "{sequence}"
+        );
     }
 }
 

@@ -142,7 +142,10 @@ fn repeated_push_fails_with_the_original() {
         }
         fixture.report_failed(1);
         let rolls_back = matches!(fixture.rollout(again).phase, RolloutPhase::RollingBack { .. });
-        assert_eq!((rolls_back, fixture.outcome(again).cloned()), (staged, (!staged).then_some(Outcome::Failed)));
+        assert_eq!(
+            (rolls_back, fixture.outcome(again).cloned()),
+            (staged, (!staged).then_some(Outcome::Failed))
+        );
     }
 }
 

@@ -64,7 +64,10 @@ fn completed_release_is_pushed_to_lagging_hosts() {
     let mut fixture = Fixture::serving(1);
     fixture.enrol(2);
     let rollout = fixture.push_accepted("a");
-    assert_eq!((fixture.part(rollout, 1), fixture.part(rollout, 2)), (PartState::Changed, PartState::Pending));
+    assert_eq!(
+        (fixture.part(rollout, 1), fixture.part(rollout, 2)),
+        (PartState::Changed, PartState::Pending)
+    );
 }
 
 #[test]
@@ -122,7 +125,9 @@ fn newer_push_supersedes_once_fully_staged() {
     fixture.finish_change(2);
     assert_eq!(fixture.host_service(2).current_id(), Some(&id("b")), "a host in mid-step finishes");
     fixture.finish_rollout();
-    assert!(fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("c"))));
+    assert!(
+        fixture.fleet.declaring(&web()).all(|(_, host_service)| host_service.current_id() == Some(&id("c")))
+    );
 }
 
 #[test]
@@ -187,7 +192,10 @@ fn push_queues_behind_migration_or_rollback() {
         let next = fixture.push_accepted("c");
         assert_eq!(fixture.rollout(next).phase, RolloutPhase::Queued, "{case}");
         fixture.report_staged("c");
-        assert_step_refused(&fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }), "outdated");
+        assert_step_refused(
+            &fixture.step(Step::EndStaging { rollout: next, dropped: Vec::new() }),
+            "outdated",
+        );
     }
 }
 
@@ -270,7 +278,10 @@ fn abort_reverts_a_superseded_first_rollout() {
     fixture.ask(Request::Abort { leave: false });
     assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::RollingBack { .. }), "h1 still runs a");
     fixture.finish_rollout();
-    assert_eq!((fixture.outcome(rollout), fixture.host_service(1).current_id()), (Some(&Outcome::Aborted), None));
+    assert_eq!(
+        (fixture.outcome(rollout), fixture.host_service(1).current_id()),
+        (Some(&Outcome::Aborted), None)
+    );
 }
 
 #[test]

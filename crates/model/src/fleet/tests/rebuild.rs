@@ -75,8 +75,7 @@ fn known_incarnation_is_not_reused() {
 }
 
 #[test]
-fn rival_rebuilds_issue_distinct_fences()
- {
+fn rival_rebuilds_issue_distinct_fences() {
     let halves = [9, 7].map(|drawn| {
         let mut fixture = Fixture::serving(3);
         let last = fixture.fleet.revision;
@@ -175,7 +174,10 @@ fn possibly_started_migration_needs_a_verdict() {
         matches!(&state, MigrationState::Unknown { reason, .. } if reason.contains("rebuilt")),
         "{state:?}"
     );
-    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
+    assert!(matches!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: Halting::Migrating, .. }
+    ));
     assert!(fixture.grant_migration(1, "m2").is_err(), "it is not started again by itself");
     fixture.ask(Request::ResolveMigration { release: id("m2"), verdict: Verdict::Retry });
     fixture.ask(Request::Resume);
@@ -203,7 +205,10 @@ fn staging_push_halts_at_its_migration() {
     fixture.ask(Request::Resume);
     fixture.report_staged("m2");
     assert_eq!(fixture.step(Step::EndStaging { rollout, dropped: Vec::new() }), Ok(()));
-    assert!(matches!(fixture.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Migrating, .. }));
+    assert!(matches!(
+        fixture.rollout(rollout).phase,
+        RolloutPhase::Halted { during: Halting::Migrating, .. }
+    ));
 }
 
 #[test]
@@ -236,7 +241,8 @@ fn predecessors_are_serialized_only_after_a_rebuild() {
     rebuild_cluster(&mut fixture);
     let text = serde_json::to_string(&fixture.fleet).unwrap();
     assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), fixture.fleet);
-    let reported: Vec<_> = fixture.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
+    let reported: Vec<_> =
+        fixture.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
     assert_eq!(reported.len(), 1);
     assert!(reported[0].kind.to_string().contains("c1-x"), "{}", reported[0].kind);
 }

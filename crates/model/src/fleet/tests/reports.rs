@@ -31,7 +31,10 @@ fn host_admitted_without_a_release_counts_as_out() {
     fixture.ask(Request::Admit { host: h(1) });
     assert_eq!(fixture.host_service(1).change.as_ref().unwrap().to, None, "the first release is rolled back");
     fixture.finish_change(1);
-    assert_eq!((fixture.host_service(1).current_id(), fixture.host_service(1).availability), (None, Availability::Out));
+    assert_eq!(
+        (fixture.host_service(1).current_id(), fixture.host_service(1).availability),
+        (None, Availability::Out)
+    );
     assert!(fixture.host_service(1).counted, "h1 should still count toward capacity");
 }
 

@@ -183,7 +183,8 @@ fn preview_simulates_a_system_change() {
     let mut fixture = staged(&["x", "x", "x"]);
     assert_eq!(plan_grants(&mut fixture), [1]);
     for (service, name) in [(web(), "m1"), (ServiceName::system(), "s"), (ServiceName::system(), "t")] {
-        let preview = planner::preview(&fixture.fleet, &sightings(&fixture), NOW, &service, &release(name), None);
+        let preview =
+            planner::preview(&fixture.fleet, &sightings(&fixture), NOW, &service, &release(name), None);
         let ahead = preview.unwrap().ahead;
         assert_eq!(ahead.end, planner::preview::End::Over(Outcome::Completed), "{name}");
         assert_eq!(ahead.waves.iter().flat_map(|wave| &wave.turns).count(), 3, "{name}");

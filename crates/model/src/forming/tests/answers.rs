@@ -150,7 +150,12 @@ fn contact_initialises_an_agreed_or_withdrawn_host() {
         assert_eq!(h2.cluster(), Some(&offered.cluster));
     }
     let mut free = former("h2", 3);
-    assert_effects(&mut free, 0, contact, &format!("refuse(this host has not started cluster {})", offered.cluster));
+    assert_effects(
+        &mut free,
+        0,
+        contact,
+        &format!("refuse(this host has not started cluster {})", offered.cluster),
+    );
     assert_eq!(free.cluster(), None);
 }
 

@@ -26,7 +26,12 @@ fn oldest_host_proposes_then_initialises() {
     assert_effects(&mut h1, 0, list("h1 h2"), "ask(h2 group?)");
     assert_effects(&mut h1, 1, list("h3"), "ask(h2 group?) ask(h3 group?)");
     assert_effects(&mut h1, 2, response_from("h2", no_group()), "");
-    assert_effects(&mut h1, 3, response_from("h3", no_group()), "persist(agreed 1) ask(h2 agree?) ask(h3 agree?)");
+    assert_effects(
+        &mut h1,
+        3,
+        response_from("h3", no_group()),
+        "persist(agreed 1) ask(h2 agree?) ask(h3 agree?)",
+    );
     assert_effects(&mut h1, 4, response_from("h2", AGREED(&all)), "");
     assert_effects(&mut h1, 103, Event::DeadlinePassed, "ask(h3 agree?)");
     assert_effects(&mut h1, 104, response_from("h3", AGREED(&all)), "persist(initialising 1) initialise(1)");
@@ -173,7 +178,12 @@ fn agreement_ends_when_all_live_hosts_withdraw() {
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
     assert_eq!(h1.record().standing, FormingState::Withdrawn(all.clone()));
-    assert_effects(&mut h1, 1, response_from("h3", WITHDRAWN(&all)), "persist(free) ask(h2 group?) ask(h3 group?)");
+    assert_effects(
+        &mut h1,
+        1,
+        response_from("h3", WITHDRAWN(&all)),
+        "persist(free) ask(h2 group?) ask(h3 group?)",
+    );
 }
 
 #[test]

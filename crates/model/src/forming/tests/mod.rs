@@ -3,11 +3,11 @@
 mod answers;
 mod bootstrap;
 mod decisions;
-mod random_faults;
 mod holds;
-mod silent_hosts;
 mod large_fleets;
+mod random_faults;
 mod rosters;
+mod silent_hosts;
 mod world;
 
 use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc, time::Duration};
@@ -54,8 +54,13 @@ pub(super) fn roster(round: u64, names: &str) -> Roster {
 
 pub(super) fn former_with(name: &str, expected: usize, record: Record) -> Former {
     let expected = NonZeroUsize::new(expected).unwrap();
-    let options =
-        Options { expected, retry: RETRY_INTERVAL, head_start: HEAD_START, patience: Some(SILENCE_TIMEOUT), together: None };
+    let options = Options {
+        expected,
+        retry: RETRY_INTERVAL,
+        head_start: HEAD_START,
+        patience: Some(SILENCE_TIMEOUT),
+        together: None,
+    };
     Former::new(identity(name), options, record, Timestamp(0))
 }
 

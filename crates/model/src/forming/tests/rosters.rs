@@ -9,11 +9,7 @@ fn malformed_rosters_are_rejected() {
         ("empty", |seats| seats.clear(), Malformed::Empty),
         ("not in launch order", |seats| seats.swap(1, 2), Malformed::Order),
         ("duplicate host", |seats| seats[2] = seats[1].clone(), Malformed::Order),
-        (
-            "duplicate host, out of order",
-            |seats| seats[2] = seats[0].clone(),
-            Malformed::Order,
-        ),
+        ("duplicate host, out of order", |seats| seats[2] = seats[0].clone(), Malformed::Order),
         ("one state directory", |seats| seats[2].identity.state = StateUuid(1), Malformed::SharedState),
         ("missing voter", |seats| seats[1].voter = false, Malformed::Voters),
     ];

@@ -71,9 +71,18 @@ fn response_to_partial_roster(expected: usize, listed: &str, patience: Option<Du
 
 #[test]
 fn recipient_validates_omitted_hosts() {
-    assert!(matches!(response_to_partial_roster(3, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT)), Said::Agreed { .. }));
+    assert!(matches!(
+        response_to_partial_roster(3, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT)),
+        Said::Agreed { .. }
+    ));
     for (case, expected, listed, patience, missing) in [
-        ("it knows a host that the proposer did not wait for", 3, "h1 h2 h3 h4 h5", Some(SILENCE_TIMEOUT), "h5"),
+        (
+            "it knows a host that the proposer did not wait for",
+            3,
+            "h1 h2 h3 h4 h5",
+            Some(SILENCE_TIMEOUT),
+            "h5",
+        ),
         ("it expects fewer than half", 2, "h1 h2 h3 h4", Some(SILENCE_TIMEOUT), "h4"),
         ("it has no timeout for silent hosts", 3, "h1 h2 h3 h4", None, "h4"),
     ] {

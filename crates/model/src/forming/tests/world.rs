@@ -82,7 +82,8 @@ impl World {
         let messages = Vec::new();
         let rosters = BTreeMap::new();
         let rates = FaultRates::default();
-        let mut world = Self { scenario, nodes, messages, rosters, now: 0, rng, rates, faults_stopped: false };
+        let mut world =
+            Self { scenario, nodes, messages, rosters, now: 0, rng, rates, faults_stopped: false };
         world.rates = FaultRates {
             deliver: 5 + world.below(30),
             list: 1 + world.below(8),
@@ -236,7 +237,8 @@ impl World {
         }
         let voters = roster.voters().map(|seat| number(seat.identity.host.as_str()) as usize - 1);
         let body = Body::Contact(roster.cluster.clone());
-        let messages = voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
+        let messages =
+            voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
         self.messages.extend(messages.collect::<Vec<_>>());
     }
 

@@ -60,7 +60,11 @@ fn process_is_kept_running_only_once_it_has_soaked() {
     world.exit_now();
     world.run(secs(3));
     assert_eq!(world.running(), Some("b"), "the keeper has started it again");
-    assert_eq!(world.acts.iter().filter(|act| act.starts_with("start")).count(), 1, "the agent started it only once");
+    assert_eq!(
+        world.acts.iter().filter(|act| act.starts_with("start")).count(),
+        1,
+        "the agent started it only once"
+    );
 }
 
 #[test]

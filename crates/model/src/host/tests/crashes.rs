@@ -187,7 +187,10 @@ fn first_release_and_removal_survive_any_agent_crash() {
         let run = |crash_at: Option<usize>| {
             let mut world = serving(WITH_BALANCER, from);
             world.crash_at = crash_at;
-            assert!(world.change(from, to).run_until(secs(900), is_settled), "crash before effect {crash_at:?}");
+            assert!(
+                world.change(from, to).run_until(secs(900), is_settled),
+                "crash before effect {crash_at:?}"
+            );
             world
         };
         for at in 0..run(None).effects {

@@ -180,7 +180,11 @@ impl World {
         self.check_fence(fence)?;
         if let Process::Running { .. } = self.process {
             let gone = matches!(self.standing(), TargetHealth::Absent);
-            assert!(gone || !self.setup.headful, "promise P4 (order): stopped while the balancer says {:?}", self.standing());
+            assert!(
+                gone || !self.setup.headful,
+                "promise P4 (order): stopped while the balancer says {:?}",
+                self.standing()
+            );
             self.acts.push("stop".into());
         }
         self.process = Process::Stopped;

@@ -160,10 +160,7 @@ fn paused_soak_survives_a_second_freeze() {
     run_to_end(&mut world);
     assert_changed(&world, "frozen again before recovery");
     let lasted = world.now.since(thawed);
-    assert!(
-        lasted >= secs(50) && lasted < secs(58),
-        "unhealthy for 3 s, with 50 s of soak left: {lasted:?}"
-    );
+    assert!(lasted >= secs(50) && lasted < secs(58), "unhealthy for 3 s, with 50 s of soak left: {lasted:?}");
 }
 
 #[test]
@@ -175,7 +172,11 @@ fn restarted_agent_does_not_count_paused_soak_time() {
     let healthy_at = world.unhealthy_until;
     run_to_end(&mut world);
     assert_changed(&world, "killed before recovery");
-    assert!(healthy_at + secs(45) <= world.now, "unhealthy time counted as soak: {:?}", world.now.since(healthy_at));
+    assert!(
+        healthy_at + secs(45) <= world.now,
+        "unhealthy time counted as soak: {:?}",
+        world.now.since(healthy_at)
+    );
 }
 
 #[test]
@@ -192,5 +193,9 @@ fn failing_probe_after_a_freeze_pauses_the_soak() {
         "{:?}",
         world.report_names()
     );
-    assert!(healthy_at + secs(49) <= world.now, "unhealthy time counted as soak: {:?}", world.now.since(healthy_at));
+    assert!(
+        healthy_at + secs(49) <= world.now,
+        "unhealthy time counted as soak: {:?}",
+        world.now.since(healthy_at)
+    );
 }

@@ -25,7 +25,10 @@ fn run_to(phase: PhaseKind, behaviour: Behaviour) -> World {
 }
 
 pub(super) fn run_to_end(world: &mut World) {
-    assert!(world.run_until(secs(900), |world| world.host.ledger().change.is_none()), "the change did not end");
+    assert!(
+        world.run_until(secs(900), |world| world.host.ledger().change.is_none()),
+        "the change did not end"
+    );
 }
 
 pub(super) fn assert_changed(world: &World, case: &str) {
@@ -246,7 +249,8 @@ fn exit_in_grace_period_does_not_blame_the_release() {
     let slow = Behaviour { healthy: Some(secs(50)), ..HEALTHY };
     let waits = Behaviour { in_service: Some(secs(100)), ..HEALTHY };
     let ended = |world: &World| world.report_count("failed") == 1;
-    for (phase, b) in [(PhaseKind::Probing, slow), (PhaseKind::Joining, waits), (PhaseKind::Soaking, HEALTHY)] {
+    for (phase, b) in [(PhaseKind::Probing, slow), (PhaseKind::Joining, waits), (PhaseKind::Soaking, HEALTHY)]
+    {
         let mut world = run_to(phase, b);
         world.freeze(secs(30), secs(0));
         world.run(secs(1));

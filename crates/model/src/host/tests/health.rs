@@ -46,7 +46,11 @@ fn unhealthy_service_reports_out_then_recovers() {
     let before = world.process.clone();
     world.set_behaviour("a", Behaviour { healthy: None, ..HEALTHY });
     let out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
-    assert!(world.run_until(secs(10), out), "the outage was not detected: {:?}", world.host.sighting(world.now));
+    assert!(
+        world.run_until(secs(10), out),
+        "the outage was not detected: {:?}",
+        world.host.sighting(world.now)
+    );
     assert_eq!(world.process, before, "the process is not restarted");
     assert_eq!((health(&world).up(), probe(&world).passed), (1, false));
     assert_eq!(world.report_names(), ["out"]);

@@ -1,34 +1,34 @@
 //! Tests of the host machine against fakes in virtual time, and of its transition table in isolation.
 
-mod prestart;
 mod balancer;
 mod batches;
 mod changes;
 mod combine;
 mod crashes;
-mod random_faults;
 mod drains;
+mod effects;
 mod failures;
 mod freezes;
 mod frozen;
 mod health;
 mod migrations;
-mod effects;
 mod phases;
+mod prestart;
 mod process;
+mod random_faults;
 mod refusals;
 mod registrations;
+mod reports;
 mod staging;
+mod status_text;
 mod steady;
 mod stuck;
-mod reports;
-mod with_fleet;
 mod unavailable_checks;
 mod unused;
 mod verdicts;
 mod waits;
 mod way_back;
-mod status_text;
+mod with_fleet;
 mod world;
 
 use std::{collections::BTreeSet, time::Duration};

@@ -35,7 +35,9 @@ fn inject_fault(world: &mut World, rng: &mut Rng) {
         5 => world.drain = secs(rng.below(30)),
         6 => {
             let change_grant = world.assignment.change.clone();
-            if let Some(mut change_grant) = change_grant.filter(|change_grant| change_grant.phase < PhaseKind::Reverting) {
+            if let Some(mut change_grant) =
+                change_grant.filter(|change_grant| change_grant.phase < PhaseKind::Reverting)
+            {
                 change_grant.revert = true;
                 world.grant(change_grant);
             }

@@ -145,7 +145,11 @@ fn unrecorded_migrate_call_is_retried() {
     world.migrations_forgotten = 1;
     world.migrate("b", 5);
     let expected_text = "the supervisor has no record of the migration yet; retrying";
-    assert!(world.run_until(secs(2), |world| trouble(world).starts_with(expected_text)), "{}", trouble(&world));
+    assert!(
+        world.run_until(secs(2), |world| trouble(world).starts_with(expected_text)),
+        "{}",
+        trouble(&world)
+    );
     world.run(secs(10));
     assert_eq!((world.acts.clone(), trouble(&world)), (vec!["migrate b".to_owned()], String::new()));
 }

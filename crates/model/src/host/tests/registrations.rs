@@ -33,7 +33,11 @@ fn undone_leave_or_join_is_repeated() {
         let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..HEALTHY });
         world.registration = registration;
         world.drain = secs(3_600);
-        assert!(world.run_until(secs(60), is_settled), "{registration:?}: {:?}", world.host.sighting(world.now));
+        assert!(
+            world.run_until(secs(60), is_settled),
+            "{registration:?}: {:?}",
+            world.host.sighting(world.now)
+        );
         assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
     }
 }

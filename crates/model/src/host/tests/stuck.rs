@@ -91,7 +91,9 @@ fn stuck_host_waits_for_an_unrunnable_probe() {
 
 #[test]
 fn stuck_host_retries_the_start_with_backoff() {
-    for (error, min_tries) in [(Denied::Fault(fault()), 40), (Denied::Exec { text: "run a: again".into() }, 8)] {
+    for (error, min_tries) in
+        [(Denied::Fault(fault()), 40), (Denied::Exec { text: "run a: again".into() }, 8)]
+    {
         let mut world = stuck_with_errors(WITH_BALANCER, HEALTHY, vec![error.clone(); 500]);
         world.run(secs(300));
         assert_eq!(stuck_reason(&world), Some(STUCK_REASON), "{error:?}");
@@ -145,7 +147,11 @@ fn exit_during_soak_returns_to_probing() {
     let exited_at = world.now;
     assert!(world.run_until(secs(2), |world| !is_soaking(world)), "{}", waits_for(&world));
     assert_reverts(&mut world, "after one exit");
-    assert!(exited_at + Policy::default().soak <= world.now, "it soaked for {:?}", world.now.since(exited_at));
+    assert!(
+        exited_at + Policy::default().soak <= world.now,
+        "it soaked for {:?}",
+        world.now.since(exited_at)
+    );
 }
 
 #[test]
@@ -157,7 +163,12 @@ fn stuck_host_keeps_soaking_through_freezes() {
         world.freeze(secs(10), secs(0));
         world.run(Duration::from_millis(100));
     }
-    assert!(is_soaking(&world) && stuck_reason(&world) == Some(STUCK_REASON), "{}: {:?}", waits_for(&world), stuck_reason(&world));
+    assert!(
+        is_soaking(&world) && stuck_reason(&world) == Some(STUCK_REASON),
+        "{}: {:?}",
+        waits_for(&world),
+        stuck_reason(&world)
+    );
     assert_reverts(&mut world, "frozen again and again");
 }
 

@@ -111,7 +111,11 @@ fn failing_observe_call_times_out() {
         // The notification may be stale, and the query to confirm it fails.
         world.process = Process::Stopped;
         world.notify();
-        assert_infrastructure_failure(&mut world, secs(70), "the supervisor did not say what runs for 1m: connect to");
+        assert_infrastructure_failure(
+            &mut world,
+            secs(70),
+            "the supervisor did not say what runs for 1m: connect to",
+        );
     }
 }
 
@@ -121,7 +125,11 @@ fn failing_stop_call_times_out() {
     world.supervisor_is_down = true;
     world.change(Some("a"), Some("b"));
     let grace = Policy::default().stop_grace;
-    assert_infrastructure_failure(&mut world, grace + secs(90), "connect to the keeper of web: too many open files");
+    assert_infrastructure_failure(
+        &mut world,
+        grace + secs(90),
+        "connect to the keeper of web: too many open files",
+    );
     assert!(
         world.run_until(secs(600), |world| world.report_count("stuck") == 1),
         "{:?}",

@@ -168,7 +168,8 @@ fn status_shows_the_remaining_soak_time() {
 fn rebooted_host_is_out_until_healthy() {
     for setup in [WITH_BALANCER, PROBE_ONLY] {
         let mut world = serving(setup, Some("a"));
-        world.set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..HEALTHY });
+        world
+            .set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..HEALTHY });
         world.run(secs(5));
         world.registration = super::balancer::Registration::Absent;
         world.reboot();

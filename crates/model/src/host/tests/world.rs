@@ -242,11 +242,7 @@ impl World {
                 break;
             };
             events_left -= 1;
-            assert!(
-                events_left > 0,
-                "livelock at {at:?}: {:?}",
-                self.host.sighting(self.now)
-            );
+            assert!(events_left > 0, "livelock at {at:?}: {:?}", self.host.sighting(self.now));
             self.now = self.now.max(at);
             if next == Some(at) {
                 let (_, scheduled) = self.queue.pop_first().unwrap();

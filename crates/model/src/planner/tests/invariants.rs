@@ -25,7 +25,12 @@ impl Snapshot {
         Self {
             hosts: fleet
                 .declaring(name)
-                .map(|(host, host_service)| (host.clone(), (host_service.change.clone(), host_service.availability, host_service.counted)))
+                .map(|(host, host_service)| {
+                    (
+                        host.clone(),
+                        (host_service.change.clone(), host_service.availability, host_service.counted),
+                    )
+                })
                 .collect(),
             lock: service.and_then(|service| service.migration_lock.clone()),
             migrations: service.map(migrations).unwrap_or_default(),
@@ -46,7 +51,8 @@ impl Snapshot {
             {
                 check_grant(fleet, name, service, (host, host_service), granted)?;
             }
-            let begun = host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
+            let begun =
+                host_service.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
             if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
                 check_capacity(fleet, name, service, host, availability)?;
             }
@@ -148,7 +154,9 @@ impl Snapshot {
                 return Err(format!("the part of {host} in {} is {:?}: {change:?}", active.id, part.state));
             }
             if part.state == PartState::Pending
-                && host_service.is_none_or(|host_service| host_service.excluded.is_some() || host_service.parked.is_some())
+                && host_service.is_none_or(|host_service| {
+                    host_service.excluded.is_some() || host_service.parked.is_some()
+                })
             {
                 return Err(format!("{host} waits for its turn in {}, and can never have it", active.id));
             }
@@ -179,8 +187,11 @@ fn check_grant(
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
             && change.purpose == Purpose::Rollout(active.id)
     });
-    let slots =
-        if is_rollback { policy.rollback_parallel.max(policy.max_unavailable) } else { policy.max_unavailable };
+    let slots = if is_rollback {
+        policy.rollback_parallel.max(policy.max_unavailable)
+    } else {
+        policy.max_unavailable
+    };
     let counted = fleet.declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity());
     let taken = counted.filter(|(_, host_service)| host_service.change.is_some()).count();
     if host_service.counts_toward_capacity() && taken > slots.get() as usize {
@@ -211,9 +222,13 @@ fn check_capacity(
     host: &HostId,
     availability: Availability,
 ) -> Result<(), String> {
-    let is_counted = fleet.declaring(name).any(|(other, host_service)| other == host && host_service.counts_toward_capacity());
-    let out =
-        fleet.declaring(name).filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out()).count();
+    let is_counted = fleet
+        .declaring(name)
+        .any(|(other, host_service)| other == host && host_service.counts_toward_capacity());
+    let out = fleet
+        .declaring(name)
+        .filter(|(_, host_service)| host_service.counts_toward_capacity() && host_service.is_out())
+        .count();
     let limit = service.policy.max_unavailable.get() as usize;
     if is_counted && availability != Availability::Out && out > limit {
         return Err(format!("P1: taking {host} out makes {out} unavailable, limit {limit}"));

@@ -5,11 +5,11 @@
 
 mod actor;
 mod database;
-mod gates;
-mod invariants;
 mod faults;
-mod needs_person;
+mod gates;
 mod harness;
+mod invariants;
+mod needs_person;
 mod preview;
 mod scale;
 mod script;

@@ -64,7 +64,8 @@ fn budget_spent_by_broken_hosts_needs_a_person() {
 #[test]
 fn endless_retries_keep_needing_a_person() {
     let after = |seconds: u32| {
-        let harness = run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
+        let harness =
+            run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
         harness.holds.iter().any(|(hold, _)| hold.needs_person)
     };
     assert!(!after(5));

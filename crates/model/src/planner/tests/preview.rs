@@ -106,7 +106,8 @@ fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
 
 /// The actual hosts of each wave, and the actual order of grants.
 fn actual_order(harness: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let ours = || harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
+    let ours =
+        || harness.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
     let waves = ours().filter_map(|event| match &event.kind {
         EventKind::WaveStarted { hosts, .. } => {
             let mut hosts = hosts.clone();
@@ -127,13 +128,16 @@ fn large_preview_is_marked_as_truncated() {
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
     let cut =
-        preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push(), push().service).unwrap();
+        preview_with_limit(600, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
+            .unwrap();
     assert_eq!(cut.ahead.end, End::Cut);
     let whole =
-        preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push(), push().service).unwrap();
+        preview_with_limit(30 * 200, &harness.fleet, &harness.sightings, harness.now, push(), push().service)
+            .unwrap();
     assert_eq!(whole.ahead.end, End::Over(Outcome::Completed));
-    let turns =
-        |predicted: &Preview| predicted.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>();
+    let turns = |predicted: &Preview| {
+        predicted.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>()
+    };
     assert!(
         !turns(&cut).is_empty() && turns(&whole).starts_with(&turns(&cut)),
         "the truncated preview is a prefix of the full one"
@@ -157,7 +161,8 @@ fn preview_matches_the_actual_rollout() {
                     let release = script::release(name);
                     let now = harness.now;
                     let before = harness.fleet.clone();
-                    let predicted = preview(&harness.fleet, &harness.sightings, now, &web, &release, None).unwrap();
+                    let predicted =
+                        preview(&harness.fleet, &harness.sightings, now, &web, &release, None).unwrap();
                     assert!(before == harness.fleet, "a preview changes nothing");
                     harness.events.clear();
                     let push = Request::Push {

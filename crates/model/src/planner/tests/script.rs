@@ -150,7 +150,12 @@ impl Script {
                 options.iter().for_each(|option| set(&mut policy, option));
                 self.harness.run_until_idle();
                 let events = self.harness.events.len();
-                out.push_str(&preview::render_push(&self.harness, &self.service, &release(name), Some(&policy)));
+                out.push_str(&preview::render_push(
+                    &self.harness,
+                    &self.service,
+                    &release(name),
+                    Some(&policy),
+                ));
                 assert_eq!(self.harness.events.len(), events, "a preview records no events");
             }
             _ => self.ask(request(&words), out),

@@ -95,7 +95,8 @@ fn hosts_on_the_failed_release_roll_back_first() {
         Step::StartWave { hosts, .. } => Some(hosts),
         _ => None,
     });
-    let first: Vec<String> = first.expect("a wave should be planned").iter().map(ToString::to_string).collect();
+    let first: Vec<String> =
+        first.expect("a wave should be planned").iter().map(ToString::to_string).collect();
     let free: Vec<&str> = first.iter().map(String::as_str).filter(|name| !change(name)).collect();
     assert_eq!(free, ["h1", "h0"], "{first:?}");
 }
@@ -146,7 +147,10 @@ fn rollback_with_a_stuck_host_still_waits_for_budget() {
     assert_eq!(rollback.phase, RolloutPhase::Rolling);
     assert_eq!(rollback.parts[&host("h2")].state, PartState::Failed);
     assert_eq!(rollback.parts[&host("h1")].state, PartState::Pending);
-    assert_eq!(harness.fleet.hosts[&host("h2")].services[&web].change.as_ref().unwrap().phase, PhaseKind::Stuck);
+    assert_eq!(
+        harness.fleet.hosts[&host("h2")].services[&web].change.as_ref().unwrap().phase,
+        PhaseKind::Stuck
+    );
     assert!(harness.holds.iter().any(|(hold, _)| hold.why.name() == "budget_spent"), "{:?}", harness.holds);
 }
 
@@ -184,10 +188,17 @@ fn migration_is_granted_to_one_host_that_has_release() {
     let rollout = harness.fleet.services[&web].active().unwrap();
     assert_eq!(rollout.phase, RolloutPhase::Migrating);
     let granted = |harness: &Harness| -> Vec<Step> {
-        steps(&plan_now(harness)).into_iter().filter(|step| matches!(step, Step::GrantMigration { .. })).collect()
+        steps(&plan_now(harness))
+            .into_iter()
+            .filter(|step| matches!(step, Step::GrantMigration { .. }))
+            .collect()
     };
     assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]);
-    send_report(&mut harness, "h1", Report::NotStaged { release: release.id.clone(), reason: "damaged".into() });
+    send_report(
+        &mut harness,
+        "h1",
+        Report::NotStaged { release: release.id.clone(), reason: "damaged".into() },
+    );
     assert_eq!(granted(&harness), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
     let staging =
         |(hold, _): &(Hold, _)| matches!(&hold.why, Why::Staging { host, .. } if host.as_str() == "h1");
@@ -216,9 +227,14 @@ fn level_waits_for_a_voter_that_has_not_enrolled() {
 
 #[test]
 fn changing_hold_ends_once_the_host_is_parked() {
-    let has_changing_hold = |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
-    assert!(has_changing_hold(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
-    assert!(!has_changing_hold(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
+    let has_changing_hold =
+        |harness: &Harness| harness.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
+    assert!(has_changing_hold(&run_commands(
+        "fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s"
+    )));
+    assert!(!has_changing_hold(&run_commands(
+        "fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s"
+    )));
 }
 
 #[test]

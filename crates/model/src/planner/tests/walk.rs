@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{actor::FakeHost, invariants::Snapshot, harness::Harness, script::release};
+use super::{actor::FakeHost, harness::Harness, invariants::Snapshot, script::release};
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
@@ -172,7 +172,9 @@ impl Walk {
                 continue;
             }
             self.harness.sightings.hear(&host, now);
-            let Some(view) = self.harness.fleet.assignment(&host).services.remove(&self.web) else { continue };
+            let Some(view) = self.harness.fleet.assignment(&host).services.remove(&self.web) else {
+                continue;
+            };
             self.harness.actors[at].assign(view, now);
             let Some(report) = self.harness.actors[at].next_report(now) else { continue };
             let act = Act::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
@@ -191,7 +193,8 @@ impl Walk {
     /// Delivers all due commands in random order.
     fn deliver(&mut self) {
         loop {
-            let due = self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.harness.now);
+            let due =
+                self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.harness.now);
             let due: Vec<usize> = due.map(|(at, _)| at).collect();
             if due.is_empty() {
                 return;
@@ -311,7 +314,11 @@ impl Walk {
             )
         };
         let rollouts: Vec<String> = service.rollouts.values().map(each).collect();
-        assert!(idle, "the fleet did not settle: {holds:#?}\n{rollouts:#?}\n{:#?}", hosts(&self.harness.fleet));
+        assert!(
+            idle,
+            "the fleet did not settle: {holds:#?}\n{rollouts:#?}\n{:#?}",
+            hosts(&self.harness.fleet)
+        );
     }
 
     fn is_settled(&self) -> bool {
@@ -361,7 +368,8 @@ fn run_walk(seed: u64) {
 
 #[test]
 fn invariants_hold_on_every_walk() {
-    let only = std::env::var("WALK_SEED").ok().map(|seed| seed.parse().expect("WALK_SEED should be a number"));
+    let only =
+        std::env::var("WALK_SEED").ok().map(|seed| seed.parse().expect("WALK_SEED should be a number"));
     let seeds = only.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let mut broken = Vec::new();
     for seed in seeds {

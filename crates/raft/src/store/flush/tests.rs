@@ -13,7 +13,7 @@ use tokio::{sync::oneshot, time::timeout};
 use crate::{
     NodeId,
     store::{Disk, KEY_COMMITTED, KEY_VOTE, Store, log::PENDING_LIMIT},
-    testing::{TallyCommand, Tally},
+    testing::{Tally, TallyCommand},
     types::{Entry, LogId, Proposal, Types, Vote},
 };
 
@@ -88,7 +88,10 @@ async fn writes_during_flush_join_the_next_flush() {
     });
     let seen = timeout(Duration::from_secs(30), meanwhile).await;
     disk.hold_flushes(false);
-    assert_eq!(seen.expect("writes should not wait for the flush").unwrap(), Some((vec![0, 1, 2], Some(entry(2).log_id))));
+    assert_eq!(
+        seen.expect("writes should not wait for the flush").unwrap(),
+        Some((vec![0, 1, 2], Some(entry(2).log_id)))
+    );
     with_timeout(flushed).await.unwrap().unwrap();
     let mut after = store(&disk.after_power_loss());
     assert_eq!(indices(&mut after).await, [0, 1, 2]);

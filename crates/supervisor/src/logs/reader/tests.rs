@@ -276,11 +276,7 @@ fn pruned_attempts_are_a_gap() {
         .collect();
     assert_eq!(read_all(&mut live), rest, "live reader");
     assert_eq!(read_all(&mut fixture.reader(place, true)), rest, "resumed reader");
-    assert_eq!(
-        read_all(&mut fixture.follow()),
-        rest[1..],
-        "a new reader sees no gap"
-    );
+    assert_eq!(read_all(&mut fixture.follow()), rest[1..], "a new reader sees no gap");
 }
 
 #[test]
@@ -314,7 +310,11 @@ fn long_lines_are_cut_and_invalid_utf8_replaced() {
     let mut reader = fixture.follow();
     file.write_all(&[b'x'; 100_000]).unwrap();
     let cut = format!("1: {} cut", "x".repeat(LINE_LIMIT_BYTES));
-    assert_eq!(read_all(&mut reader), std::slice::from_ref(&cut), "long line should be emitted before its newline");
+    assert_eq!(
+        read_all(&mut reader),
+        std::slice::from_ref(&cut),
+        "long line should be emitted before its newline"
+    );
     file.write_all(b"xx\nfine \xff\n").unwrap();
     assert_eq!(read_all(&mut reader), ["1: fine \u{fffd}"]);
     assert_eq!(read_all(&mut fixture.reader(Position::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);

@@ -13,7 +13,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::fixture::{INTERVAL, Fixture, eventually};
+use super::fixture::{Fixture, INTERVAL, eventually};
 
 enum InjectedFault {
     Fail(FaultKind),

@@ -3,8 +3,8 @@
 use ports::Balancer;
 
 use super::{
-    wait_for_refusal,
     fixture::{Fixture, eventually},
+    wait_for_refusal,
 };
 
 const BALANCER: [u8; 4] = [127, 0, 0, 2];

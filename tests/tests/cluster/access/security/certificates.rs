@@ -95,7 +95,7 @@ async fn status_reports_expired_host_and_expiring_ca() -> Result<()> {
     }
     let mut fixture = started(fixture).await?;
     tests::wait_for_output(&fixture, "status", "h1, h2, h3: its CA expires on").await?;
-    ensure!(receiver.gets("CA expires on").await?.text.contains("deployinator ca replace"));
+    ensure!(receiver.wait_for_message("CA expires on").await?.text.contains("deployinator ca replace"));
 
     fixture.fleet.stop(2).await?;
     let own = rcgen::KeyPair::generate()?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tests::{TestFleet, poll_until, run_ok, show, wait_for_new_cluster};
 use tls::Credentials;
 
-use crate::recovery::from_backup::{wait_for_five_voters, names};
+use crate::recovery::from_backup::{names, wait_for_five_voters};
 
 /// An encoded `RestartRequest` for `web`. Appending a source makes it a `PushRequest`.
 const RESTART: &[u8] = b"\n\x03web";
@@ -58,8 +58,14 @@ async fn follower_cannot_forge_calls_raft_or_recovery() -> Result<()> {
     let source = fixture.release(&Recipe::good("release-2"))?;
     let preview =
         v1::PreviewPushRequest { service: "web".into(), source: source.clone(), ..Default::default() };
-    let id =
-        tests::client(at).await?.preview_push(preview).await?.into_inner().release.context("missing release")?.id;
+    let id = tests::client(at)
+        .await?
+        .preview_push(preview)
+        .await?
+        .into_inner()
+        .release
+        .context("missing release")?
+        .id;
     let unmigrated =
         json!({ "push": { "release": { "id": id, "source": source, "migrates": false }, "policy": null } });
     let push = [RESTART, &[0x12, source.len().try_into()?], source.as_bytes()].concat();

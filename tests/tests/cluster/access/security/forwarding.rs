@@ -98,7 +98,8 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
     );
 
     let mut client = DeployinatorClient::new(trust::connect_as(admin.clone(), at_forwarder).await?);
-    let refusal = client.require_tls(v1::RequireTlsRequest::default()).await.err().context("expected a refusal")?;
+    let refusal =
+        client.require_tls(v1::RequireTlsRequest::default()).await.err().context("expected a refusal")?;
     ensure!(refusal.metadata().contains_key("deployinator-ask"), "{refusal:?}");
 
     // A host cannot reuse a call's signature for another call.
@@ -117,7 +118,8 @@ async fn forwarded_calls_need_a_matching_signature() -> Result<()> {
         let refusal = host.cluster_recover(request).await.err().context("expected a refusal")?;
         ensure!(refusal.message().contains(expected), "{refusal}");
     }
-    let signed = warrant::sign(&admin, Call::PreviewPush, &[], SystemTime::now()).context("missing warrant")?;
+    let signed =
+        warrant::sign(&admin, Call::PreviewPush, &[], SystemTime::now()).context("missing warrant")?;
     let mut request =
         Request::new(v1::PreviewPushRequest { service: "web".into(), source, ..Default::default() });
     request.metadata_mut().insert("deployinator-forwarded", "member".parse()?);

@@ -41,7 +41,8 @@ async fn root_runs_only_locally_and_is_audited() -> Result<()> {
         ..Default::default()
     };
     let client = Client::new(vec![socket(&fixture).parse()?]);
-    let refusal = client.run(start, tokio::sync::mpsc::channel(1).1).await.err().context("expected a refusal")?;
+    let refusal =
+        client.run(start, tokio::sync::mpsc::channel(1).1).await.err().context("expected a refusal")?;
     assert!(refusal.exit() == Exit::Rejected && refusal.to_string().contains("agent of h1"), "{refusal}");
 
     let log = fs::read_to_string(&fixture.fleet.agents[0].log)?;

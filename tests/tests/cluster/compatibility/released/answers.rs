@@ -70,7 +70,11 @@ async fn run(fixture: &TestFleet, cli: process::Command, command: &str) -> Resul
     let lines = String::from_utf8(output.stdout)?;
     let lines = lines.lines().map(serde_json::from_str).collect::<Result<_, _>>();
     let lines = lines.with_context(|| format!("`{command}` should print JSON lines"))?;
-    Ok(Answer { command: command.to_owned(), code: output.status.code().context("missing exit code")?, lines })
+    Ok(Answer {
+        command: command.to_owned(),
+        code: output.status.code().context("missing exit code")?,
+        lines,
+    })
 }
 
 /// Lists the fields of `old` that are missing from `new` or have another type. A null matches any type.

@@ -103,7 +103,7 @@ async fn assert_all_serve(fixture: &TestFleet, rollout: &Value) -> Result<()> {
 async fn check_notifications(receiver: &Receiver, completed: [&Value; 3]) -> Result<()> {
     let mut arrivals = Vec::new();
     for rollout in completed {
-        let message = receiver.gets(&format!("{} of web: completed", id_of(rollout)?)).await?;
+        let message = receiver.wait_for_message(&format!("{} of web: completed", id_of(rollout)?)).await?;
         message.assert_signed();
         arrivals.push(message.at);
     }

@@ -48,7 +48,10 @@ fn words(result: &CliResult) -> String {
 async fn time_of(fixture: &TestFleet, word: &str) -> Result<String> {
     let result = run(fixture, &["-t"]).await?;
     let line = result.out.lines().find(|line| line.ends_with(&format!("say {word}")));
-    Ok(line.and_then(|line| line.split(' ').next()).with_context(|| format!("expected {word} in {result:#?}"))?.into())
+    Ok(line
+        .and_then(|line| line.split(' ').next())
+        .with_context(|| format!("expected {word} in {result:#?}"))?
+        .into())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +144,10 @@ async fn killed_keeper_makes_times_approximate() -> Result<()> {
     log_word(&log, "c").await?;
     let mut logs = Output::start(&fixture, &["logs", "web"])?;
     let first = logs.until("the first line arrived", |item| item["text"] == "say a").await?;
-    assert!(first["at_ms"].as_u64().is_some_and(|at| written.contains(&at)), "expected {first} in {written:?}");
+    assert!(
+        first["at_ms"].as_u64().is_some_and(|at| written.contains(&at)),
+        "expected {first} in {written:?}"
+    );
     assert!(time_of(&fixture, "b").await?.ends_with("Z~"));
     assert!(time_of(&fixture, "c").await?.ends_with('Z'));
     Ok(())

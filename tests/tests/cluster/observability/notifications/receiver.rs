@@ -102,7 +102,7 @@ impl Receiver {
         bodies
     }
 
-    pub(crate) async fn gets(&self, expected: &str) -> Result<Received> {
+    pub(crate) async fn wait_for_message(&self, expected: &str) -> Result<Received> {
         let found = async || self.all().into_iter().find(|it| it.text.contains(expected));
         poll_until(&format!("a message says {expected:?}"), found)
             .await

@@ -111,7 +111,11 @@ async fn only_explicit_termination_frees_a_slot() -> Result<()> {
         assert!(fixture.fleet.agents.iter().any(is_logged), "{cause}");
         let status = fixture.wait_at(witness, "the agent answers", |status| web(status).is_some()).await?;
         let web = web(&status).context("missing service")?;
-        assert_eq!(web.slots.as_ref().context("missing slots")?.holders, std::slice::from_ref(&holder), "{cause}");
+        assert_eq!(
+            web.slots.as_ref().context("missing slots")?.holders,
+            std::slice::from_ref(&holder),
+            "{cause}"
+        );
         let serving = web.hosts.iter().filter(|host| host.availability() == v1::Availability::In);
         assert_eq!((web.hosts.len(), serving.count()), (3, 2), "{cause}");
     }

@@ -49,8 +49,9 @@ async fn escaping_paths_and_special_files_are_rejected() {
         (&[("bin/serve", Regular, "")], "bin/serve appears twice"),
     ];
     for (entries, expected) in cases {
-        let archive =
-            archive_with(|tar| entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b"")));
+        let archive = archive_with(|tar| {
+            entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b""))
+        });
         let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
         assert!(error.contains(expected), "{error}, expected {expected}");
         assert_eq!(fixture.unfinished(), [""; 0], "{expected}");
@@ -91,7 +92,8 @@ async fn decompression_bombs_are_rejected_early() {
     assert_eq!(fixture.unfinished(), [""; 0]);
     let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
     let fixture = TestStore::with_limits(few);
-    let archive = archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
+    let archive =
+        archive_with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
     let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
     assert_eq!(error, "contains more than 3 files and directories");
 }
@@ -117,7 +119,8 @@ async fn truncated_or_mismatched_archive_is_rejected() {
     let error = fixture.resolve_error("https://releases.example/web.tar.zst").await;
     assert!(error.starts_with("its SHA-256 is unknown"), "{error}");
     let digest = "0".repeat(64);
-    let error = fixture.resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
+    let error =
+        fixture.resolve_error(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
     assert!(error.starts_with("its address contains a signature"), "{error}");
     assert_eq!(fixture.unfinished(), [""; 0]);
 }

@@ -48,7 +48,9 @@ async fn gzip_checksum_digest_and_limits_are_enforced() {
     fs::write(root.join("zeros"), vec![0; 16 << 20]).unwrap();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&tar_of(&root)).unwrap();
-    assert!(fixture.resolve_error(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times"));
+    assert!(
+        fixture.resolve_error(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times")
+    );
     assert_eq!(fixture.unfinished(), [""; 0]);
 }
 

@@ -159,7 +159,8 @@ async fn image_that_cannot_run_is_refused() {
             "#!/bin/sh\r\n",
         );
         let top = scripts.file(manifest::FILE, 0o644, manifest).finish();
-        let problem = host.resolve_error(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
+        let problem =
+            host.resolve_error(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
         assert!(problem.contains(expected), "{problem} does not contain {expected}");
     }
 }

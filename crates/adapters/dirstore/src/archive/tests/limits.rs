@@ -27,8 +27,9 @@ async fn depth_and_names_are_limited() {
         assert!(refusal.contains("that the file system rejects"), "{refusal}");
     }
     let folder = format!("{}/", "a".repeat(250)).repeat(14);
-    let long =
-        fixture.resolve_error(&fixture.origin.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
+    let long = fixture
+        .resolve_error(&fixture.origin.put(empty_files((0..2000).map(|n| format!("{folder}{n}")))))
+        .await;
     assert!(long.contains("file names add up to more than"), "{long}");
 }
 

@@ -148,7 +148,8 @@ mod tests {
         listed: &BTreeMap<SocketAddr, HostId>,
         responded: &[&str],
     ) -> Result<String, String> {
-        let found = rows(&"c1-x".parse().unwrap(), &addresses(silent), listed, &responded.iter().copied().collect());
+        let found =
+            rows(&"c1-x".parse().unwrap(), &addresses(silent), listed, &responded.iter().copied().collect());
         let found = found.map_err(|status| status.message().to_owned())?;
         Ok(found.iter().map(|row| row.host.as_str()).collect::<Vec<_>>().join(" "))
     }

@@ -196,5 +196,9 @@ fn plan_lists_migrations_since_target_was_pushed() {
     assert_eq!(crossed_migrations("m1 m2 r3 m4", "m1"), "m2 m4");
     assert_eq!(crossed_migrations("m1 m2 r3", "m2"), "");
     assert_eq!(crossed_migrations("r1 m2 <r1 r3", "r1"), "m2", "an earlier roll back has not undone it");
-    assert_eq!(crossed_migrations("m2 <r1 r3", "r1"), "m2", "the target's first push is older than the history");
+    assert_eq!(
+        crossed_migrations("m2 <r1 r3", "r1"),
+        "m2",
+        "the target's first push is older than the history"
+    );
 }

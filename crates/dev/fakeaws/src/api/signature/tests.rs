@@ -42,8 +42,11 @@ fn sign(call: &Call, secret: &str) -> String {
 
 #[test]
 fn signatures_match_the_s3_manual_examples() {
-    let common =
-        [("host", "examplebucket.s3.amazonaws.com"), ("x-amz-content-sha256", EMPTY_HASH), ("x-amz-date", DATE)];
+    let common = [
+        ("host", "examplebucket.s3.amazonaws.com"),
+        ("x-amz-content-sha256", EMPTY_HASH),
+        ("x-amz-date", DATE),
+    ];
     let get = |path, query, more: &[(&str, &str)]| call(Method::GET, path, query, &[&common, more].concat());
     let part = get("/test.txt", "", &[("range", "bytes=0-9")]);
     let expected = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";

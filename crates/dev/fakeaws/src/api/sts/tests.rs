@@ -47,7 +47,8 @@ fn check_verifies_presigned_urls() {
     let owner = Owner { account, role: Some("host".to_owned()), name };
     let key = Keys::default().make(owner, hour, Duration::ZERO);
     let verify = |secret: &str, at, extra_query| {
-        check(&presigned(&key, secret, at, extra_query), &key, REGION, now).map_err(|api_error| api_error.message)
+        check(&presigned(&key, secret, at, extra_query), &key, REGION, now)
+            .map_err(|api_error| api_error.message)
     };
     assert_eq!(verify(&key.secret(), now, ""), Ok(()));
     for (secret, at, extra_query, expected) in [

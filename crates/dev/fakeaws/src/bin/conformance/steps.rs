@@ -124,7 +124,9 @@ fn step(fragment: Fragment) -> Result<Step> {
     let service = service.with_context(|| format!("{name}: no service"))?;
     let ask = match (form, request.as_deref().and_then(|request| request.split_once(' '))) {
         (Some(form), None) => RequestSpec::Form(form),
-        (None, Some((method, path))) => RequestSpec::Request { method: method.to_owned(), path: path.to_owned() },
+        (None, Some((method, path))) => {
+            RequestSpec::Request { method: method.to_owned(), path: path.to_owned() }
+        }
         _ => bail!("{name}: either a form or a request"),
     };
     let is_signed = !unsigned && service != "imds";

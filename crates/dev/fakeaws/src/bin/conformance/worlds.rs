@@ -25,7 +25,7 @@ use tokio::{
 use crate::{
     Names,
     facts::{Facts, RawResponse},
-    steps::{RequestSpec, Call},
+    steps::{Call, RequestSpec},
 };
 
 /// Timeout for state changes, moto's startup and responses.
@@ -198,7 +198,8 @@ impl World {
         match &self.kind {
             Kind::Fakeaws { server, .. } => server.control().act(id, control_action).await?,
             Kind::Moto { .. } => {
-                self.query_texts("ec2", &format!("Action={api_action}&InstanceId.1={id}"), "instanceId").await?;
+                self.query_texts("ec2", &format!("Action={api_action}&InstanceId.1={id}"), "instanceId")
+                    .await?;
             }
         }
         Ok(())
@@ -212,7 +213,8 @@ impl World {
         self.query_texts("elb", &format!("Action=RegisterTargets{target}"), "State").await?;
         let began = Instant::now();
         loop {
-            let states = self.query_texts("elb", &format!("Action=DescribeTargetHealth{target}"), "State").await?;
+            let states =
+                self.query_texts("elb", &format!("Action=DescribeTargetHealth{target}"), "State").await?;
             if states == ["healthy"] {
                 return Ok(());
             }
@@ -334,7 +336,10 @@ async fn request(
         let answer = send(authority, request).await?;
         let (head, body) = answer.response.into_parts();
         let body = body.collect().await?.to_bytes();
-        anyhow::Ok(RawResponse { status: head.status.as_u16(), body: String::from_utf8_lossy(&body).into_owned() })
+        anyhow::Ok(RawResponse {
+            status: head.status.as_u16(),
+            body: String::from_utf8_lossy(&body).into_owned(),
+        })
     };
     tokio::time::timeout(DEADLINE, exchange).await.with_context(|| format!("no answer to {method} {path}"))?
 }

@@ -29,9 +29,8 @@ fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
     let has_migrated = |release: &model::Release| {
         service.migrations.get(&release.id).is_none_or(|known| known.fleet == MigrationState::Succeeded)
     };
-    let has_way_back = !rollout.downtime.irreversible && rollout.before.as_ref().is_some_and(|before| {
-        service.allows(before) && has_migrated(before)
-        });
+    let has_way_back = !rollout.downtime.irreversible
+        && rollout.before.as_ref().is_some_and(|before| service.allows(before) && has_migrated(before));
     rollout.phase == RolloutPhase::Rolling
         || (!rollout.is_halted() && service.migration_lock.is_none())
         || (alarm.then == AlarmAction::Rollback && has_way_back)
@@ -83,8 +82,7 @@ impl Gates {
         let mut span = None;
         let mut newest = 0;
         let readings = self.sources.readings(rollout, alarm);
-        for call in readings.filter(|it| it.term == moment.term && it.answered <= moment.at)
-        {
+        for call in readings.filter(|it| it.term == moment.term && it.answered <= moment.at) {
             // A slow answer can arrive after a newer one.
             if newest <= call.asked {
                 newest = call.asked;
@@ -172,7 +170,8 @@ impl Gates {
                 continue;
             }
             let service = &fleet.services[&rollout.service];
-            let applies = |alarm: &&Alarm| record.guards.contains(&alarm.name) && can_act(service, rollout, alarm);
+            let applies =
+                |alarm: &&Alarm| record.guards.contains(&alarm.name) && can_act(service, rollout, alarm);
             let alarms = service.policy.alarms.iter().filter(applies);
             for alarm in alarms.filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name)) {
                 let has_lasted = self

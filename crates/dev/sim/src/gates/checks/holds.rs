@@ -12,7 +12,7 @@ use model::{
     time::WallTime,
 };
 
-use super::{Gates, Planning, Record, Verdict, closed_contract_gate, require, linked_rollouts};
+use super::{Gates, Planning, Record, Verdict, closed_contract_gate, linked_rollouts, require};
 use crate::{
     coverage::Exception,
     gates::{operators::carry_out, sources::window_at, wait_label},
@@ -128,7 +128,10 @@ impl Gates {
             self.hit("new host at a gate");
         }
         let is_idle = plan.acts.is_empty() && plan.holds.iter().all(|(it, _)| it.why != Why::LeaderLearning);
-        if !is_idle || fleet.declaring(name).all(|(_, host_service)| host_service.current.is_some() || host_service.change.is_some())
+        if !is_idle
+            || fleet
+                .declaring(name)
+                .all(|(_, host_service)| host_service.current.is_some() || host_service.change.is_some())
         {
             return Ok(());
         }

@@ -59,8 +59,9 @@ impl Record {
 
     /// Whether the rollout is a rollback, or a push of an earlier good release.
     pub(super) fn goes_back(&self, rollout: &Rollout) -> bool {
-        let is_good =
-            |target| self.is_approved(&rollout.service, target) && !self.was_rolled_back(&rollout.service, target);
+        let is_good = |target| {
+            self.is_approved(&rollout.service, target) && !self.was_rolled_back(&rollout.service, target)
+        };
         match rollout.kind {
             RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
             RolloutKind::Restart => false,
@@ -85,10 +86,8 @@ impl Gates {
         };
         let services = &applied.after.services;
         let names = also.iter().chain([service]);
-        for name in names.filter(|name| services[*name].changed == applied.after.revision)
-        {
-            if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none())
-            {
+        for name in names.filter(|name| services[*name].changed == applied.after.revision) {
+            if services[name].rollouts.get(id).is_some_and(|rollout| rollout.outcome().is_none()) {
                 let lineage = self.record.lineages.entry(name.clone()).or_default();
                 lineage.rolled_back.insert(from.clone());
                 lineage.rejected.insert(from.clone());
@@ -114,7 +113,10 @@ impl Gates {
                         && !applied.before.declaring(name).any(|(_, host_service)| {
                             host_service.excluded.is_none()
                                 && host_service.parked.is_none()
-                                && host_service.current.as_ref().is_some_and(|current| is_earlier(&current.id))
+                                && host_service
+                                    .current
+                                    .as_ref()
+                                    .is_some_and(|current| is_earlier(&current.id))
                         });
                     require(is_behind || has_stayed, "P19", || {
                         format!("the rollback {id} of {name} goes forward to {target}")

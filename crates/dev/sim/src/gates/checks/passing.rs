@@ -10,8 +10,8 @@ use model::{
 };
 
 use super::{
-    Applied, Gates, Moment, Record, Verdict, closed_contract_gate, is_closed, is_down, new_events, require,
-    linked_rollouts,
+    Applied, Gates, Moment, Record, Verdict, closed_contract_gate, is_closed, is_down, linked_rollouts,
+    new_events, require,
 };
 use crate::{SimTime, coverage::Exception};
 
@@ -92,7 +92,9 @@ impl Gates {
                     self.record.freezes(active) && !self.record.goes_back(active) && !is_down(fleet, active);
                 require(!is_frozen, "P19", || format!("{name} migrates during a freeze"))?;
             }
-            for change in applied.after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service)) {
+            for change in
+                applied.after.declaring(name).filter_map(|(_, host_service)| applied.new_change(host_service))
+            {
                 if change.purpose == Purpose::Rollout(active.id) {
                     self.check_start_gates(fleet, active, moment)?;
                     self.check_gates(fleet, active, None, moment)?;
@@ -166,8 +168,8 @@ impl Gates {
     }
 
     fn check_wave_grant(&self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
-        let is_current =
-            linked_rollouts(fleet, rollout).all(|member| fleet.services[&member.service].changed <= moment.revision);
+        let is_current = linked_rollouts(fleet, rollout)
+            .all(|member| fleet.services[&member.service].changed <= moment.revision);
         let is_held =
             is_current && self.awaited_gates(fleet, rollout).iter().any(|gate| is_closed(gate, moment));
         require(!is_held, "P19", || {
@@ -245,7 +247,8 @@ impl Gates {
         require(joins_downtime || !self.record.freezes(rollout), "P19", || describe("the freeze"))?;
         // A plan stays valid when only another service of its push has changed.
         let checks_sources = !is_down
-            && linked_rollouts(fleet, rollout).all(|it| fleet.services[&it.service].changed <= moment.revision);
+            && linked_rollouts(fleet, rollout)
+                .all(|it| fleet.services[&it.service].changed <= moment.revision);
         let record = self.record.of(rollout);
         for gate in service.policy.gates.iter().filter(|gate| !record.overridden.contains(&gate.name)) {
             let is_wave_at = |other| gate.at == GatePoint::Wave && point == Some(other);
@@ -256,7 +259,9 @@ impl Gates {
                 })?;
             }
             if is_due && checks_sources {
-                require(!is_closed(gate, moment), "P19", || describe(&format!("the window of {}", gate.name)))?;
+                require(!is_closed(gate, moment), "P19", || {
+                    describe(&format!("the window of {}", gate.name))
+                })?;
             }
         }
         for alarm in
@@ -289,9 +294,9 @@ fn passes_start(applied: &Applied<'_>, rollout: &Rollout) -> bool {
 
 /// Whether an earlier push has left a canary. Only then may the start be passed without a wave.
 fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
-    let mut releases = fleet
-        .declaring(&rollout.service)
-        .flat_map(|(_, host_service)| host_service.current.iter().chain(host_service.change.iter().flat_map(|it| &it.to)));
+    let mut releases = fleet.declaring(&rollout.service).flat_map(|(_, host_service)| {
+        host_service.current.iter().chain(host_service.change.iter().flat_map(|it| &it.to))
+    });
     rollout.parts.values().any(|it| it.state == PartState::Changed)
         || releases.any(|it| !record.is_approved(&rollout.service, it))
 }

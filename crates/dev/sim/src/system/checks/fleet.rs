@@ -11,7 +11,7 @@ use model::{
 };
 
 use crate::{
-    HostNo,
+    HostIndex,
     gates::is_manual,
     system::{World, node::host_number},
 };
@@ -98,12 +98,13 @@ impl World {
         })
     }
 
-    fn check_voters(&mut self, granted: HostNo) {
+    fn check_voters(&mut self, granted: HostIndex) {
         let names = &self.cluster.names;
         let voters = &self.cluster.voters;
-        let changes =
-            |host: HostNo| self.fleet.hosts.get(&names[host]).is_some_and(|it| it.system_change().is_some());
-        let is_silent = |host: HostNo| {
+        let changes = |host: HostIndex| {
+            self.fleet.hosts.get(&names[host]).is_some_and(|it| it.system_change().is_some())
+        };
+        let is_silent = |host: HostIndex| {
             let now = model::Timestamp(self.at);
             self.cluster.leader.as_ref().is_some_and(|(_, sightings)| sightings.is_silent(&names[host], now))
         };
@@ -159,7 +160,7 @@ impl World {
     }
 
     /// Promise P18 (canaries): a system that has worked nowhere kills at most its canaries.
-    pub(in crate::system) fn check_loss(&mut self, host: HostNo) {
+    pub(in crate::system) fn check_loss(&mut self, host: HostIndex) {
         let system = self.nodes[host].running;
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
         let Some((id, fence)) = change.and_then(|it| Some((it.purpose.rollout()?, it.fence))) else { return };
@@ -199,12 +200,17 @@ impl World {
         let wrong = self.fleet.declaring(&self.system).find(|(name, host_service)| {
             let host = host_number(name);
             let node = &self.nodes[host_number(name)];
-            let recorded = host_service.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
+            let recorded =
+                host_service.current.as_ref().and_then(|release| self.scenario.system_of(release, host));
             let matches_record = recorded.is_none_or(|it| (it, it) == (node.running, node.default));
-            let is_current = system.last_completed().is_none_or(|it| host_service.current.as_ref() == Some(it));
+            let is_current =
+                system.last_completed().is_none_or(|it| host_service.current.as_ref() == Some(it));
             let is_held = self.cluster.holds.iter().any(|hold| hold.service == self.system);
-            !((matches_record || node.has_drifted || node.ledger.damaged) && (is_current || system.mixed || is_held))
+            !((matches_record || node.has_drifted || node.ledger.damaged)
+                && (is_current || system.mixed || is_held))
         });
-        self.report_violation(wrong.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))));
+        self.report_violation(
+            wrong.map(|(host, _)| ("settles", format!("{host} does not have the fleet's system"))),
+        );
     }
 }

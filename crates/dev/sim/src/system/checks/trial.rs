@@ -13,7 +13,7 @@ use model::{
 
 use super::{TrialHistory, outcome_label};
 use crate::{
-    SimTime, HostNo, ServiceNo,
+    HostIndex, ServiceIndex, SimTime,
     system::{
         World,
         node::Power,
@@ -25,7 +25,7 @@ use crate::{
 const TRIAL_LIMIT: u64 = 120_000;
 
 impl World {
-    pub(in crate::system) fn serves(&self, host: HostNo, service: ServiceNo) -> bool {
+    pub(in crate::system) fn serves(&self, host: HostIndex, service: ServiceIndex) -> bool {
         self.is_healthy(host, service)
             && (service != 0 || self.nodes[host].services[0].requests_until == SimTime::MAX)
     }
@@ -34,14 +34,14 @@ impl World {
         (trial.plan.method != Method::Reboot).then(|| self.scenario.systems[number(&trial.plan.new)].flaw)?
     }
 
-    pub(in crate::system) fn check_new_trial(&mut self, host: HostNo, trial: &Trial) {
+    pub(in crate::system) fn check_new_trial(&mut self, host: HostIndex, trial: &Trial) {
         self.new_flaw(trial).iter().for_each(|flaw| self.hit(flaw_label(flaw)));
         let node = &mut self.nodes[host];
         node.history =
             TrialHistory { began: self.at, before: (node.running, node.default), ..TrialHistory::default() };
     }
 
-    pub(in crate::system) fn check_trial_ends(&mut self, host: HostNo) {
+    pub(in crate::system) fn check_trial_ends(&mut self, host: HostIndex) {
         let node = &self.nodes[host];
         let is_open =
             node.power == Power::Up && node.open_trial().is_some_and(|it| it.stage != Stage::Created);
@@ -49,7 +49,7 @@ impl World {
         self.require(!is_overdue, "P16", || format!("the trial of h{host} does not end"));
     }
 
-    pub(in crate::system) fn check_action(&mut self, host: HostNo, trial: &Trial, action: &Action) {
+    pub(in crate::system) fn check_action(&mut self, host: HostIndex, trial: &Trial, action: &Action) {
         let change = self.fleet.hosts[&self.cluster.names[host]].system_change();
         let has_slot = change.is_some_and(|it| it.fence == trial.fence && it.phase != PhaseKind::Granted);
         self.require(has_slot, "P1", || format!("h{host} performs {action:?} without its slots"));
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    fn check_soaked(&mut self, host: HostNo, trial: &Trial) {
+    fn check_soaked(&mut self, host: HostIndex, trial: &Trial) {
         let node = &self.nodes[host];
         let is_witnessed = node.history.witnessed == Some(number(&trial.plan.new))
             && self.flaw(host) != Some(Flaw::LockedOutLate);
@@ -87,7 +87,7 @@ impl World {
         });
     }
 
-    pub(in crate::system) fn check_record(&mut self, host: HostNo, trial: &Trial) {
+    pub(in crate::system) fn check_record(&mut self, host: HostIndex, trial: &Trial) {
         let Some(outcome) = trial.outcome() else { return };
         self.hit(outcome_label(&outcome));
         self.history.has_flawed_host |= self.flaw(host).is_some();
@@ -122,7 +122,7 @@ impl World {
     }
 
     /// Promise P6 (quarantine): a release is blamed only for its own flaws, and always if there are no other faults.
-    pub(in crate::system) fn check_ledger(&mut self, host: HostNo, ledger: &Ledger) {
+    pub(in crate::system) fn check_ledger(&mut self, host: HostIndex, ledger: &Ledger) {
         let node = &self.nodes[host];
         let Some((fence, End::Failed(failure))) = &ledger.ended else { return };
         let Some(trial) = node.trial.as_ref().filter(|it| it.fence == *fence) else { return };
@@ -142,8 +142,8 @@ impl World {
 
     pub(in crate::system) fn check_service_effect(
         &mut self,
-        host: HostNo,
-        service: ServiceNo,
+        host: HostIndex,
+        service: ServiceIndex,
         effect: &Effect,
     ) {
         let node = &self.nodes[host];

@@ -8,9 +8,9 @@ use model::{
 };
 
 use crate::{
-    ServiceNo,
+    ServiceIndex,
     invariants::p21_safe_advice,
-    scenario::{Build, Flaw, Incident, Millis, Migration, ReleaseSpec},
+    scenario::{Build, Flaw, Incident, Migration, Millis, ReleaseSpec},
     world::{Instance, World},
 };
 
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    fn push_from_ci(&mut self, mut build: Build, only: Option<ServiceNo>, downtime: bool) {
+    fn push_from_ci(&mut self, mut build: Build, only: Option<ServiceIndex>, downtime: bool) {
         for service in 0..self.services.len() {
             let policy = self.scenario.service(service).policies[0].clone();
             if self.lacks_policy(service) && self.request(service, Request::SetPolicy { policy }).is_err() {
@@ -50,8 +50,10 @@ impl World {
         self.on_call.is_ci = false;
     }
 
-    fn roll_back(&mut self, service: ServiceNo, is_far: bool) {
-        let Some(known) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else { return };
+    fn roll_back(&mut self, service: ServiceIndex, is_far: bool) {
+        let Some(known) = self.service_record(service).filter(|_| self.on_call.steps.is_empty()) else {
+            return;
+        };
         let partners = known.database.partners.clone();
         let current = known.last_completed().map_or(0, Release::generation);
         let to =
@@ -66,7 +68,7 @@ impl World {
         }
     }
 
-    pub(super) fn push_fix(&mut self, services: Vec<ServiceNo>, generation: u32) -> Result<(), Refusal> {
+    pub(super) fn push_fix(&mut self, services: Vec<ServiceIndex>, generation: u32) -> Result<(), Refusal> {
         let mut build = Build::draw(&mut self.rng, &self.scenario);
         build.flaw.take_if(|_| self.settling);
         let data = &self.storage.data;
@@ -78,7 +80,7 @@ impl World {
     /// Pushes a release, and follows the hints of its refusals.
     pub(super) fn push_with_hints(
         &mut self,
-        mut services: Vec<ServiceNo>,
+        mut services: Vec<ServiceIndex>,
         release: &Release,
         mut downtime: bool,
     ) -> Result<(), Refusal> {
@@ -178,10 +180,15 @@ impl World {
         release: &ReleaseId,
         fence: Fence,
     ) -> bool {
-        let is_wrong_now = self.on_call.wrong_until.get(&instance.service).is_some_and(|until| self.at < *until);
+        let is_wrong_now =
+            self.on_call.wrong_until.get(&instance.service).is_some_and(|until| self.at < *until);
         let is_changing = self.ledger(instance).change.as_ref().is_some_and(|change| change.fence == fence);
         let is_wrong = is_changing
-            && *self.on_call.has_read_wrong.entry((instance.host, instance.service, fence)).or_insert(is_wrong_now);
+            && *self
+                .on_call
+                .has_read_wrong
+                .entry((instance.host, instance.service, fence))
+                .or_insert(is_wrong_now);
         if is_wrong {
             self.killed.insert((instance.service, release.clone()));
         }

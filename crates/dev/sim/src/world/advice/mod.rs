@@ -18,7 +18,7 @@ use model::{
 pub(crate) use self::storage::{Data, Storage};
 use super::{SimEvent, World};
 use crate::{
-    SimTime, Coverage, HostNo, ServiceNo,
+    Coverage, HostIndex, ServiceIndex, SimTime,
     coverage::{EXCEPTIONS, Group, Names},
     invariants::p22_no_dead_end,
 };
@@ -39,14 +39,14 @@ pub(crate) struct OnCall {
     /// The current request comes from CI, which lacks the role `operator`.
     is_ci: bool,
     /// The service for which `stop --wait` is running.
-    stopping: Option<ServiceNo>,
+    stopping: Option<ServiceIndex>,
     /// The operator watches a rollout until then, instead of choosing new advice.
     watches_until: SimTime,
     /// The commands since the faults ended.
     pub(crate) commands: u32,
     /// When each service's wrong variable is corrected.
-    wrong_until: BTreeMap<ServiceNo, SimTime>,
-    has_read_wrong: BTreeMap<(HostNo, ServiceNo, Fence), bool>,
+    wrong_until: BTreeMap<ServiceIndex, SimTime>,
+    has_read_wrong: BTreeMap<(HostIndex, ServiceIndex, Fence), bool>,
     pub(super) coverage: Coverage,
 }
 
@@ -104,17 +104,20 @@ impl World {
                 .iter()
                 .any(|hold| hold.needs_person && matches!(hold.why, Why::NoHosts | Why::Blocked { .. }));
             let is_over = is_missed || self.service_record(service).is_some_and(|it| it.active.is_none());
-            for (host, _) in fleet.declaring(name).filter(|(_, host_service)| is_over && host_service.excluded.is_some()) {
+            for (host, _) in
+                fleet.declaring(name).filter(|(_, host_service)| is_over && host_service.excluded.is_some())
+            {
                 let _ = self.request(service, Request::Include { host: host.clone() });
             }
         }
     }
 
     /// Whether `stop --wait` returns.
-    fn has_stopped(&self, service: ServiceNo) -> bool {
+    fn has_stopped(&self, service: ServiceIndex) -> bool {
         self.service_record(service).is_some_and(|known| known.migration_lock.is_none())
             && self.fleet.declaring(&self.services[service]).all(|(_, host_service)| {
-                host_service.change
+                host_service
+                    .change
                     .as_ref()
                     .map_or(host_service.current.is_none(), |change| change.phase == PhaseKind::Parked)
             })
@@ -148,7 +151,8 @@ impl World {
     fn choices(&self, hold: &Hold) -> Vec<Vec<Remedy>> {
         let advice = hold.ends_when();
         let applicable = advice.choices().into_iter().filter(|steps| self.applies(hold, steps[0]));
-        let mut choices: Vec<Vec<Remedy>> = applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
+        let mut choices: Vec<Vec<Remedy>> =
+            applicable.map(|steps| steps.into_iter().cloned().collect()).collect();
         // This advice has no command. Its text suggests updating or stopping the service.
         if let Why::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
             && !self.is_off(host)
@@ -239,12 +243,12 @@ impl World {
     }
 
     /// The named member, or any member, if it is permanently gone.
-    fn gone_host(&self, named: Option<&HostId>) -> Option<HostNo> {
+    fn gone_host(&self, named: Option<&HostId>) -> Option<HostIndex> {
         let members = self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
         members.filter_map(|(host, _)| self.host_number(host)).find(|host| self.hosts[*host].terminated)
     }
 
-    fn service_no(&self, name: &ServiceName) -> ServiceNo {
+    fn service_no(&self, name: &ServiceName) -> ServiceIndex {
         self.service_number(name).unwrap_or_else(|| unreachable!("advice names only known services"))
     }
 
@@ -253,7 +257,7 @@ impl World {
     }
 
     /// Commits at once, so that a refusal is about the state for which the advice was given.
-    fn request(&mut self, service: ServiceNo, request: Request) -> Result<(), Refusal> {
+    fn request(&mut self, service: ServiceIndex, request: Request) -> Result<(), Refusal> {
         self.client_requests += 1;
         let mut by = self.caller();
         by.rights.is_operator = !self.on_call.is_ci;

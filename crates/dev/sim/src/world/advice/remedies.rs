@@ -8,7 +8,7 @@ use model::{
 
 use super::Data;
 use crate::{
-    ServiceNo,
+    ServiceIndex,
     coverage::labels,
     invariants::{p21_safe_advice, p22_no_dead_end},
     world::World,
@@ -106,7 +106,9 @@ impl World {
                 return Ok(());
             }
             Remedy::RecordRestore(backup, generation, service) => {
-                self.check_invariants(|_, world| p21_safe_advice::check_advised_backup(world, backup, generation));
+                self.check_invariants(|_, world| {
+                    p21_safe_advice::check_advised_backup(world, backup, generation)
+                });
                 self.finish_restore(self.storage.backups.get(&backup).cloned().unwrap_or_default(), backup);
                 (service, Request::RecordRestore { backup })
             }
@@ -135,7 +137,7 @@ impl World {
     }
 
     /// "Fix the cause" for a service that cannot run twice, as its halt describes.
-    fn end_overlap(&mut self, service: ServiceNo) -> Result<(), Refusal> {
+    fn end_overlap(&mut self, service: ServiceIndex) -> Result<(), Refusal> {
         let spec = self.scenario.service(service);
         if !(spec.singleton && self.settling) {
             return Ok(());
@@ -164,7 +166,7 @@ impl World {
     }
 
     /// The verdict of an operator who inspects the database.
-    fn true_verdict(&mut self, service: ServiceNo, id: &ReleaseId) -> Verdict {
+    fn true_verdict(&mut self, service: ServiceIndex, id: &ReleaseId) -> Verdict {
         let contract = self.service_record(service).and_then(|it| it.contract.as_ref());
         let data = &self.storage.data;
         match contract.filter(|it| it.release.id == *id && it.state != MigrationState::Never) {

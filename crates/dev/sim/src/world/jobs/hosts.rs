@@ -8,15 +8,15 @@ use model::{
 };
 
 use crate::{
-    SimTime, HostNo, ServiceNo,
+    HostIndex, ServiceIndex, SimTime,
     coverage::Group,
     world::{Origin, World},
 };
 
 /// A run that has really started. It outlives its agent.
 pub(crate) struct JobProcess {
-    pub(crate) host: HostNo,
-    pub(crate) service: ServiceNo,
+    pub(crate) host: HostIndex,
+    pub(crate) service: ServiceIndex,
     pub(crate) run: JobRun,
     pub(crate) began: SimTime,
     pub(crate) ends: SimTime,
@@ -35,8 +35,8 @@ pub(crate) struct JobAgent {
 #[derive(PartialEq)]
 pub(super) enum Topic {
     Step(ServiceName, JobName),
-    Run(ServiceNo, Box<JobRun>),
-    Running(ServiceNo),
+    Run(ServiceIndex, Box<JobRun>),
+    Running(ServiceIndex),
 }
 
 impl World {
@@ -44,7 +44,7 @@ impl World {
         self.jobs.processes.iter().filter(|process| process.ends > self.at)
     }
 
-    pub(super) fn submit_once(&mut self, host: HostNo, topic: Topic, act: Act) {
+    pub(super) fn submit_once(&mut self, host: HostIndex, topic: Topic, act: Act) {
         let Some(agent) = &mut self.hosts[host].agent else { return };
         if agent.jobs.pending.values().all(|pending| *pending != topic) {
             agent.jobs.pending.insert(self.proposals.len(), topic);
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    pub(super) fn report_jobs(&mut self, host: HostNo) {
+    pub(super) fn report_jobs(&mut self, host: HostIndex) {
         let Some(agent) = &self.hosts[host].agent else { return };
         let name = self.hosts[host].name.clone();
         for (service, assigned) in agent.jobs.assigned.clone() {
@@ -88,7 +88,7 @@ impl World {
         Some(JobReport::Ended { job, fence, end, duration: Duration::from_millis(lasted) })
     }
 
-    pub(in crate::world) fn on_job_reply(&mut self, host: HostNo, proposal: usize, reply: &Reply) {
+    pub(in crate::world) fn on_job_reply(&mut self, host: HostIndex, proposal: usize, reply: &Reply) {
         let Some(agent) = &mut self.hosts[host].agent else { return };
         let Some(Topic::Run(service, run)) = agent.jobs.pending.remove(&proposal) else { return };
         let Act::Report { report: Report::Job(report), .. } = &self.proposals[proposal].command.act else {
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    fn spawn_job(&mut self, host: HostNo, service: ServiceNo, run: JobRun) {
+    fn spawn_job(&mut self, host: HostIndex, service: ServiceIndex, run: JobRun) {
         // A crash here leaves a run that the fleet has allowed, and that the host has no record of.
         if !self.settling && self.rng.one_in(50) {
             return self.restart_agent(host);
@@ -123,7 +123,7 @@ impl World {
     }
 
     /// The host has lost power.
-    pub(in crate::world) fn kill_jobs(&mut self, host: HostNo) {
+    pub(in crate::world) fn kill_jobs(&mut self, host: HostIndex) {
         for process in self.jobs.processes.iter_mut().filter(|it| it.host == host && it.ends > self.at) {
             process.ends = self.at;
             process.end = JobEnd::Unknown { reason: "the host rebooted".into() };

@@ -20,7 +20,7 @@ use self::hosts::Topic;
 pub(crate) use self::hosts::{JobAgent, JobProcess};
 use super::World;
 use crate::{
-    Coverage, HostNo, ServiceNo,
+    Coverage, HostIndex, ServiceIndex,
     coverage::{EXCEPTIONS, Group, Names, hold_label},
     invariants::Applied,
     scenario::JobEvent,
@@ -51,12 +51,12 @@ pub(crate) struct Jobs {
     /// Every run that has really started.
     pub(crate) processes: Vec<JobProcess>,
     /// The hosts with `jobs = false`.
-    pub(crate) opted_out: BTreeSet<(HostNo, ServiceNo)>,
-    clock_errors: BTreeMap<HostNo, i64>,
+    pub(crate) opted_out: BTreeSet<(HostIndex, ServiceIndex)>,
+    clock_errors: BTreeMap<HostIndex, i64>,
     /// The most that any clock has been behind, in milliseconds.
     pub(crate) max_lag: u64,
     /// The hosts whose clock has been ahead by more than the tolerated skew.
-    were_ahead: BTreeSet<HostNo>,
+    were_ahead: BTreeSet<HostIndex>,
     /// Such hosts have been a majority of the voters.
     pub(crate) was_majority_ahead: bool,
     /// The state before the entries on jobs at the end of the log.
@@ -77,7 +77,7 @@ impl World {
         WallTime(EPOCH + self.at)
     }
 
-    fn wall(&self, host: HostNo) -> WallTime {
+    fn wall(&self, host: HostIndex) -> WallTime {
         let error = self.jobs.clock_errors.get(&host).filter(|_| !self.settling);
         WallTime(self.true_wall().0.saturating_add_signed(error.copied().unwrap_or_default()))
     }
@@ -140,7 +140,7 @@ impl World {
     }
 
     /// A host's status report has reached the leader.
-    pub(super) fn hear_clock(&mut self, host: HostNo) {
+    pub(super) fn hear_clock(&mut self, host: HostIndex) {
         let wall = self.wall(host);
         let Some(leader) = self.leaders.last_mut().filter(|_| self.scenario.has_jobs) else { return };
         let now = self.hosts[leader.host].clock.read(self.at);
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// An agent's work on jobs, once a second. A deposed leader plans too, until it learns of the election.
-    pub(super) fn tick_jobs(&mut self, host: HostNo) {
+    pub(super) fn tick_jobs(&mut self, host: HostIndex) {
         if !self.scenario.has_jobs || !self.is_awake(host) {
             return;
         }
@@ -158,14 +158,15 @@ impl World {
         self.report_jobs(host);
     }
 
-    fn plan_jobs(&mut self, index: usize, host: HostNo) {
+    fn plan_jobs(&mut self, index: usize, host: HostIndex) {
         let voters = self.voters();
         let ahead = voters.iter().filter(|voter| self.jobs.were_ahead.contains(voter)).count();
         self.jobs.was_majority_ahead |= ahead > voters.len() / 2;
         let voters = voters.iter().map(|voter| self.hosts[*voter].name.clone()).collect();
         self.leaders[index].sightings.set_voters(self.hosts[host].name.clone(), voters);
         let leader = &self.leaders[index];
-        for word in leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|word| HOLDS.contains(word)) {
+        for word in leader.holds.iter().map(|hold| hold_label(&hold.why)).filter(|word| HOLDS.contains(word))
+        {
             self.jobs.coverage.hit(Group::Job, word);
         }
         let planner = JobPlanner {

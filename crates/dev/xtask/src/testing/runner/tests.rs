@@ -54,7 +54,10 @@ fn a_missed_deadline_is_retried_once_and_reported() {
 #[test]
 fn other_failures_stop_the_run_without_retry() {
     let (passed, output, runs) = run(&runner(), &["wrong_once", "good"]);
-    assert!(!passed && output.contains("run 2 times") && output.contains("1 tests were not started"), "{output}");
+    assert!(
+        !passed && output.contains("run 2 times") && output.contains("1 tests were not started"),
+        "{output}"
+    );
     assert_eq!(runs, "wrong_once ");
 }
 

@@ -60,7 +60,8 @@ fn no_fallback_lets_a_starting_batch_finish() {
     for (recovers, releases) in [(true, "-ba"), (false, "--a")] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
         fixture.instances[1].unhealthy_releases = vec!["b"];
-        without_fallback(&mut fixture).run_until_action("start b 1").instances[0].unhealthy_releases = vec!["b"];
+        without_fallback(&mut fixture).run_until_action("start b 1").instances[0].unhealthy_releases =
+            vec!["b"];
         fixture.run_until(is_stuck).instances[1].unhealthy_releases.retain(|_| !recovers);
         assert_eq!(fixture.wait(secs(600)).releases(), releases);
         assert!(is_at(&fixture, Step::Idle));

@@ -133,7 +133,8 @@ impl Fixture {
 
     /// The release of each instance, `-` if it does not run.
     pub(super) fn releases(&self) -> String {
-        let release = |instance: &Instance| instance.process.started().map_or("-".into(), |(_, id)| id.to_string());
+        let release =
+            |instance: &Instance| instance.process.started().map_or("-".into(), |(_, id)| id.to_string());
         self.instances.iter().map(release).collect()
     }
 
@@ -167,7 +168,9 @@ impl Fixture {
     fn is_healthy(&self, number: usize) -> bool {
         let instance = &self.instances[number];
         let passes_probe = |(_, id): (Fence, &ReleaseId)| !instance.unhealthy_releases.contains(&id.as_str());
-        instance.process.started().is_some_and(passes_probe) && !instance.hangs && instance.started + WARM_UP <= self.now
+        instance.process.started().is_some_and(passes_probe)
+            && !instance.hangs
+            && instance.started + WARM_UP <= self.now
     }
 
     fn health(&self, number: usize) -> TargetHealth {

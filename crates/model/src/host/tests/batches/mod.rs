@@ -63,7 +63,10 @@ fn instances_change_in_turn_and_phases_report_once() {
 
 #[test]
 fn restart_and_headless_service_use_batches() {
-    assert_eq!(Fixture::serving(ONE_AT_A_TIME).change_to("a").run_until_finished().acts, turns("a", &[0, 1, 2]));
+    assert_eq!(
+        Fixture::serving(ONE_AT_A_TIME).change_to("a").run_until_finished().acts,
+        turns("a", &[0, 1, 2])
+    );
     let mut fixture = Fixture::serving(Setup { headful: false, ..ONE_AT_A_TIME });
     fixture.change_to("b").run_until_finished();
     assert_eq!(fixture.acts, ["stop 0", "start b 0", "stop 1", "start b 1", "stop 2", "start b 2"]);
@@ -83,7 +86,8 @@ fn batch_size_two_updates_the_third_instance_last() {
 
 #[test]
 fn batches_are_skipped_when_not_applicable() {
-    for setup in [Setup { instances_at_once: None, ..ONE_AT_A_TIME }, Setup { instances: 4, ..ONE_AT_A_TIME }] {
+    for setup in [Setup { instances_at_once: None, ..ONE_AT_A_TIME }, Setup { instances: 4, ..ONE_AT_A_TIME }]
+    {
         let mut fixture = Fixture::serving(setup);
         fixture.change_to("b").run_until_action("leave 0");
         assert_eq!(fixture.acts, ["leave 0", "leave 1", "leave 2"]);
@@ -106,7 +110,10 @@ fn rollback_starts_with_the_failed_instance() {
         ["leave 1", "stop 1", "start b 1", "stop 1", "start a 1", "join 1", "leave 0"]
     );
     assert_eq!(fixture.acts[10..], turns("a", &[0]));
-    assert_eq!((failure(&fixture).cause, report_names(&fixture).pop().unwrap()), (Cause::Release, "reverted".into()));
+    assert_eq!(
+        (failure(&fixture).cause, report_names(&fixture).pop().unwrap()),
+        (Cause::Release, "reverted".into())
+    );
     assert_eq!((fixture.releases(), fixture.fewest_serving), ("aaa".into(), 2));
 
     // The instances run under different fences now.
@@ -133,7 +140,8 @@ fn late_instance_failure_fails_the_change() {
 #[test]
 fn instance_that_fails_the_soak_is_rolled_back_first() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
-    fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1].unhealthy_releases = vec!["b"];
+    fixture.change_to("b").run_until(|fixture| is_at(fixture, Step::Soaking)).instances[1]
+        .unhealthy_releases = vec!["b"];
     fixture.run_until_finished();
     assert_eq!((&fixture.acts[12..], fixture.fewest_serving), (&turns("a", &[1, 0, 2])[..], 2));
 }
@@ -155,7 +163,10 @@ fn abort_or_drain_timeout_reverts_changed_instances() {
     let mut fixture = Fixture::serving(ONE_AT_A_TIME);
     fixture.change_to("b").run_until_action("leave 1").assignment.change.as_mut().unwrap().revert = true;
     fixture.assign().run_until_finished();
-    assert_eq!((fixture.releases(), report_names(&fixture).pop().unwrap()), ("aaa".into(), "reverted".into()));
+    assert_eq!(
+        (fixture.releases(), report_names(&fixture).pop().unwrap()),
+        ("aaa".into(), "reverted".into())
+    );
 
     for (endless, end, acts) in [(0, "abandoned", 2), (1, "reverted", 10)] {
         let mut fixture = Fixture::serving(ONE_AT_A_TIME);
@@ -214,7 +225,11 @@ fn agent_can_be_killed_before_any_effect() {
         assert!(whole.effects > 40);
         for at in 1..=whole.effects {
             let fixture = run(Some(at));
-            assert_eq!((&fixture.acts, fixture.fewest_serving), (&whole.acts, 2), "killed before effect {at}");
+            assert_eq!(
+                (&fixture.acts, fixture.fewest_serving),
+                (&whole.acts, 2),
+                "killed before effect {at}"
+            );
             assert_eq!(report_names(&fixture).pop(), report_names(&whole).pop(), "killed before effect {at}");
         }
     }

@@ -6,7 +6,10 @@ use super::*;
 fn only_a_host_with_the_hook_migrates_and_contracts() {
     let mut fixture = Fixture::new();
     fixture.enrol(2, WEB, true);
-    assert_eq!(fixture.ask(WEB, push(contract_release("m1"))), "h2 before_migrate, h2 bin/migrate, h1 m1, h2 m1");
+    assert_eq!(
+        fixture.ask(WEB, push(contract_release("m1"))),
+        "h2 before_migrate, h2 bin/migrate, h1 m1, h2 m1"
+    );
     assert_eq!(fixture.ask(WEB, Request::Contract), "h2 before_migrate, h2 bin/contract");
 }
 

@@ -22,7 +22,12 @@ fn add_jobs(fixture: &mut Fixture) {
 #[track_caller]
 fn assert_completed(fixture: &Fixture, services: &[&str], release: &Release) {
     for service in services {
-        assert_eq!(fixture.service(service).last_completed(), Some(release), "{service}: {:?}", fixture.harness.holds);
+        assert_eq!(
+            fixture.service(service).last_completed(),
+            Some(release),
+            "{service}: {:?}",
+            fixture.harness.holds
+        );
     }
 }
 

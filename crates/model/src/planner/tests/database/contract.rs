@@ -43,7 +43,10 @@ fn manual_contract_holds_the_next_generation() {
 #[test]
 fn retiring_side_holds_the_contract() {
     let mut fixture = with_pending_contract();
-    fixture.report(2, Report::Overlap(Overlap { port: Some(81), retiring: Some(plain_release("a").id), warm: true }));
+    fixture.report(
+        2,
+        Report::Overlap(Overlap { port: Some(81), retiring: Some(plain_release("a").id), warm: true }),
+    );
     assert_eq!(fixture.ask(WEB, Request::Contract), "");
     fixture.report(2, Report::Overlap(Overlap::default()));
     assert_eq!(fixture.run(), "h1 bin/contract");
@@ -94,7 +97,9 @@ fn higher_generation_cannot_skip_a_contract() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h2 b";
     fixture.ask(WEB, push(contract_release("b")));
-    assert!(fixture.expect_refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
+    assert!(
+        fixture.expect_refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1")
+    );
 }
 
 #[test]
@@ -106,7 +111,8 @@ fn window_holds_only_an_automatic_contract() {
 
     let mut fixture = with_pending_contract();
     let gate = Gate { name: "hours".into(), window: Some(Window::default()), ..Gate::default() };
-    fixture.ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
+    fixture
+        .ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
     fixture.ask(WORKER, Request::Stop);
     assert_eq!(fixture.wait(DAY), "");
     let closed = WindowReading::Closed { opens_in: Duration::from_secs(DAY), opens_at: "Monday".into() };
@@ -124,7 +130,10 @@ fn restored_after(end: MigrationEnd) -> Fixture {
     fixture.ask(WEB, Request::Contract);
     fixture.end_task(end);
     fixture.ask(WEB, push(contract_release("m1")));
-    fixture.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain_release("m1").id], keep_migrations: false });
+    fixture.ask(
+        WEB,
+        Request::SetSchema { generation: 1, undo: vec![plain_release("m1").id], keep_migrations: false },
+    );
     fixture
 }
 
@@ -132,7 +141,8 @@ fn restored_after(end: MigrationEnd) -> Fixture {
 fn restore_does_not_replace_a_contract_verdict() {
     let reason = || "it was stopped".to_owned();
     for end in [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }] {
-        for (request, release) in [(push(contract_release("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
+        for (request, release) in
+            [(push(contract_release("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
         {
             let mut fixture = restored_after(end.clone());
             fixture.ask(WEB, request);
@@ -147,7 +157,10 @@ fn restore_does_not_replace_a_contract_verdict() {
 fn retry_after_restore_waits_for_a_compatible_release() {
     let mut fixture = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
     assert_eq!(fixture.ask(WEB, resolve("m1", Verdict::Retry)), "");
-    assert_eq!(fixture.expect_refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
+    assert_eq!(
+        fixture.expect_refusal(WEB, push(schema(2, 1))),
+        Rejection::ContractSkipped { generation: 1 }.into()
+    );
     assert_eq!(fixture.ask(WEB, push(contract_release("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
     assert_eq!(fixture.wait(DAY), "h1 bin/contract");
 }

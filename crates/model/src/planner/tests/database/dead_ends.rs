@@ -5,7 +5,8 @@ use crate::{advice::Remedy, policy::OnFailure};
 
 #[track_caller]
 fn assert_advised(fixture: &Fixture, why: &str, remedy: &Remedy) {
-    let mut holds = fixture.harness.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == why);
+    let mut holds =
+        fixture.harness.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == why);
     assert!(
         holds.any(|(hold, _)| hold.ends_when().remedies().any(|it| it == remedy)),
         "{:?}",

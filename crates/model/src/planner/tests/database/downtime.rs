@@ -28,7 +28,10 @@ fn silent_host_holds_downtime_before_any_stop() {
 fn failed_downtime_without_schema_needs_manual_rollback() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 bin/migrate";
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("m"), &[], true)), "h1 stops, h2 stops, h1 bin/migrate");
+    assert_eq!(
+        fixture.ask(WEB, push_with(plain_release("m"), &[], true)),
+        "h1 stops, h2 stops, h1 bin/migrate"
+    );
     assert_eq!(fixture.phase(WEB), "halted");
     assert_eq!(fixture.enrol(4, WEB, false), "");
     fixture.failing_action = "h1 fix";
@@ -77,7 +80,9 @@ fn abort_with_leave_is_refused_after_downtime_migration() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h1 m";
     fixture.ask(WEB, push_with(plain_release("m"), &[], true));
-    assert!(fixture.expect_refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database"));
+    assert!(
+        fixture.expect_refusal(WEB, Request::Abort { leave: true }).to_string().contains("migrated database")
+    );
 }
 
 #[test]

@@ -75,7 +75,12 @@ fn skipped_generation_is_refused() {
 #[test]
 fn tolerates_above_the_generation_is_refused() {
     let mut fixture = Fixture::new();
-    assert!(fixture.expect_refusal(WEB, push_with(schema(1, 2), &[], true)).to_string().contains("above generation 1"));
+    assert!(
+        fixture
+            .expect_refusal(WEB, push_with(schema(1, 2), &[], true))
+            .to_string()
+            .contains("above generation 1")
+    );
 }
 
 #[test]
@@ -144,7 +149,8 @@ fn floor_rises_at_grant_and_falls_if_nothing_starts() {
     fixture.hanging_action = "h1 bin/migrate";
     fixture.ask(WEB, push(schema(2, 1)));
     assert_eq!(fixture.floor(), 1);
-    fixture.expect_refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    fixture
+        .expect_refusal(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
     fixture.end_task(MigrationEnd::NotStarted { reason: "it is gone".into() });
     assert_eq!(fixture.floor(), 0);
 }
@@ -184,7 +190,9 @@ fn fleet_with_older_agents_refuses_every_database_feature() {
         Request::Contract,
         Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false },
     ] {
-        assert!(fixture.expect_refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1"));
+        assert!(
+            fixture.expect_refusal(WEB, request).to_string().ends_with("level 3: upgrade the agents of h1")
+        );
     }
     fixture.ask(WEB, push(plain_release("m")));
     let state = serde_json::to_string(&fixture.harness.fleet.services).unwrap()

@@ -15,7 +15,10 @@ fn gated(service: &str, at: GatePoint) -> Fixture {
 
 fn approve(fixture: &mut Fixture, service: &str) -> String {
     let request = Request::Approve { rollout: fixture.service(service).active.unwrap(), gate: None };
-    assert_eq!(fixture.harness.apply(Act::Ask { service: name(service), by: person("bob"), request }), Reply::Done);
+    assert_eq!(
+        fixture.harness.apply(Act::Ask { service: name(service), by: person("bob"), request }),
+        Reply::Done
+    );
     fixture.run()
 }
 

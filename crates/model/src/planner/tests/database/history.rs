@@ -87,7 +87,10 @@ fn releases_newer_than_a_restore_must_migrate_again() {
         assert_eq!(fixture.enrol(4, WEB, true), "");
         fixture.expect_refusal(WEB, Request::Restart);
         fixture.expect_refusal(WEB, push(of_generation("last", generation, generation)));
-        fixture.expect_refusal(WEB, Request::Revert(Revert { to: Some(plain_release(hotfix).id), ..Revert::default() }));
+        fixture.expect_refusal(
+            WEB,
+            Request::Revert(Revert { to: Some(plain_release(hotfix).id), ..Revert::default() }),
+        );
         assert_eq!(fixture.ask(WEB, revert()), "h1 a, h4 a, h2 a");
         assert!(fixture.ask(WEB, breaking).contains("bin/migrate"));
     }
@@ -110,7 +113,9 @@ fn contract_stays_due_after_a_rollback() {
     assert!(warnings(&fixture, &plain_release("a")).contains("cancelled for now"));
     assert!(warnings(&fixture, &of_generation("b", 1, 0)).contains("has no bin/contract"));
     fixture.ask(WEB, revert());
-    assert!(fixture.expect_refusal(WEB, push_with(schema(2, 1), &[], true)).to_string().contains("has never run"));
+    assert!(
+        fixture.expect_refusal(WEB, push_with(schema(2, 1), &[], true)).to_string().contains("has never run")
+    );
     fixture.ask(WEB, push(contract_release("m1")));
     fixture.ask(WEB, push(schema(2, 1)));
     assert_eq!(fixture.ask(WEB, Request::Contract), "h1 bin/contract, h1 bin/migrate, h1 m2, h2 m2");

@@ -7,7 +7,10 @@ use crate::definition::{Definition, ServiceDefinition};
 fn joint_push_migrates_once_and_rolls_in_order() {
     let mut fixture = Fixture::new();
     fixture.hanging_action = "h2 m";
-    assert_eq!(fixture.ask(WORKER, push_with(plain_release("m"), &[WEB], false)), "h3 bin/migrate, h3 m, h1 m");
+    assert_eq!(
+        fixture.ask(WORKER, push_with(plain_release("m"), &[WEB], false)),
+        "h3 bin/migrate, h3 m, h1 m"
+    );
     assert_eq!(fixture.phase(WORKER), "rolling");
     fixture.hanging_action = "";
     fixture.run();
@@ -19,7 +22,10 @@ fn joint_push_migrates_once_and_rolls_in_order() {
 fn failure_rolls_all_back_and_quarantines_in_one_service() {
     let mut fixture = Fixture::new();
     fixture.failing_action = "h3 b";
-    assert_eq!(fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)), "h1 b, h2 b, h3 b, h1 a, h2 a");
+    assert_eq!(
+        fixture.ask(WEB, push_with(plain_release("b"), &[WORKER], false)),
+        "h1 b, h2 b, h3 b, h1 a, h2 a"
+    );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
     assert_eq!([WEB, WORKER].map(|it| fixture.service(it).quarantine.len()), [0, 1]);
 }
@@ -33,7 +39,10 @@ fn joint_push_halts_if_the_floor_forbids_rollback() {
         "h1 stops, h2 stops, h3 stops, h1 bin/migrate, h1 m1, h2 m1, h3 m1"
     );
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolling", "halted"]);
-    assert_eq!(fixture.ask(WEB, push_with(contract_release("fix"), &[WORKER], false)), "h1 fix, h2 fix, h3 fix");
+    assert_eq!(
+        fixture.ask(WEB, push_with(contract_release("fix"), &[WORKER], false)),
+        "h1 fix, h2 fix, h3 fix"
+    );
 }
 
 #[test]
@@ -102,7 +111,8 @@ fn deployer_cannot_bypass_alarms_via_a_partner() {
         (Fixture::partners(), Request::Push { release: plain_release("b"), policy, provenance, options }),
     ] {
         fixture.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
-        let reply = fixture.harness.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
+        let reply =
+            fixture.harness.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
         assert!(
             matches!(reply, Reply::Refused(Refusal::Rejected(Rejection::OperatorRequired { .. }))),
             "{reply:?}"
@@ -119,7 +129,10 @@ fn newer_joint_push_supersedes_without_rollback() {
     fixture.ask(WEB, push_with(plain_release("c"), &[WORKER], false));
     let newer = fixture.service(WEB).active.unwrap();
     for service in [WEB, WORKER] {
-        assert_eq!(fixture.service(service).rollouts[&older].outcome(), Some(&Outcome::Superseded { by: newer }));
+        assert_eq!(
+            fixture.service(service).rollouts[&older].outcome(),
+            Some(&Outcome::Superseded { by: newer })
+        );
     }
     fixture.hanging_action = "";
     assert_eq!(fixture.run(), "h1 b, h2 c, h1 c, h3 c");
@@ -208,7 +221,10 @@ fn channel_pushes_to_defined_services_that_follow_it() {
     let follow =
         Request::Follow(ChannelReading { channel: "stable".into(), before: None, mark: "1".into(), found });
     assert_eq!(fixture.ask(WORKER, follow.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
-    assert_eq!(fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].policy.soak, Duration::from_secs(90));
+    assert_eq!(
+        fixture.harness.fleet.assignment(&h(1)).services[&name(WEB)].policy.soak,
+        Duration::from_secs(90)
+    );
     fixture.ask(WEB, Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() }));
     assert_eq!(fixture.ask(WEB, follow.clone()), "", "the other service's poll must not undo the rollback");
     let mut added = enrolment(4, "cron", false);

@@ -127,7 +127,8 @@ struct Fixture {
 impl Fixture {
     /// `web` on h1 and h2, and `worker` on h3. All run `a`.
     fn new() -> Self {
-        let mut fixture = Self { harness: Harness::new(), log: Vec::new(), failing_action: "", hanging_action: "" };
+        let mut fixture =
+            Self { harness: Harness::new(), log: Vec::new(), failing_action: "", hanging_action: "" };
         for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
             fixture.enrol(host, service, false);
         }
@@ -167,7 +168,10 @@ impl Fixture {
     }
 
     fn report(&mut self, host: u32, report: Report) {
-        assert_eq!(self.harness.apply(Act::Report { host: h(host), service: name(WEB), report }), Reply::Done);
+        assert_eq!(
+            self.harness.apply(Act::Report { host: h(host), service: name(WEB), report }),
+            Reply::Done
+        );
     }
 
     fn wait(&mut self, seconds: u64) -> String {
@@ -196,7 +200,11 @@ impl Fixture {
 
     #[track_caller]
     fn assert_held(&self, expected: &str) {
-        assert!(self.harness.holds.iter().any(|(hold, _)| hold.why.name() == expected), "{:?}", self.harness.holds);
+        assert!(
+            self.harness.holds.iter().any(|(hold, _)| hold.why.name() == expected),
+            "{:?}",
+            self.harness.holds
+        );
     }
 
     fn preview(&self, release: &Release, also: &[&str], downtime: bool) -> Result<Vec<Preview>, Refusal> {

@@ -97,7 +97,10 @@ impl Fixture {
 #[test]
 fn hosts_change_together_after_canary_and_in_rollback() {
     let mut fixture = Fixture::with_second_ports(OWN_BALANCER);
-    assert_eq!(fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
+    assert_eq!(
+        fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)),
+        "h1:15, h2:0 h4:0, h3:15, h5:5"
+    );
     assert_eq!(fixture.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
     assert_eq!(fixture.turns(Request::Restart), "h1:15, h2:0 h4:0");
 }
@@ -116,7 +119,10 @@ fn wave_size_limits_a_rollback() {
 #[test]
 fn target_groups_keep_the_soak_of_the_policy() {
     let mut fixture = Fixture::with_second_ports("arn");
-    assert_eq!(fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
+    assert_eq!(
+        fixture.turns(push_with(long_soak_release("c"), &[WORKER], false)),
+        "h1:15, h2:5 h4:5, h3:15, h5:5"
+    );
     assert_eq!(fixture.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
 }
 

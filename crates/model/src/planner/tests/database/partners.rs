@@ -35,7 +35,11 @@ fn downtime_key_holds_the_migration_of_a_partner() {
     let mut fixture = Fixture::partners();
     fixture.ask(WEB, set_policy(|it| it.downtime = true));
     assert_eq!(fixture.ask(WORKER, push(plain_release("m"))), "");
-    assert!(fixture.ask(WEB, push(plain_release("m"))).starts_with("h1 stops, h2 stops, h3 stops, h1 bin/migrate"));
+    assert!(
+        fixture
+            .ask(WEB, push(plain_release("m")))
+            .starts_with("h1 stops, h2 stops, h3 stops, h1 bin/migrate")
+    );
 }
 
 #[test]

@@ -54,7 +54,10 @@ fn running_a_rolled_back_release_raises_the_floor() {
 #[test]
 fn reported_migration_raises_floor_until_schema_set() {
     let mut fixture = Fixture::partners();
-    let fence = crate::Fence { incarnation: fixture.harness.fleet.incarnation, revision: fixture.harness.fleet.revision };
+    let fence = crate::Fence {
+        incarnation: fixture.harness.fleet.incarnation,
+        revision: fixture.harness.fleet.revision,
+    };
     let enrol = Act::Enrol(Enrolment {
         migrated: [(name(WORKER), (fence, schema(1, 1)))].into(),
         ..enrolment(3, WORKER, false)

@@ -9,7 +9,11 @@ impl Fixture {
             let held =
                 Held { versions: assigned.versions.iter().map(|it| it.id).collect(), ..Held::default() };
             if assigned.is_granted && held != assigned.held {
-                self.harness.apply(Act::Report { host: host.clone(), service, report: Report::Secrets(held) });
+                self.harness.apply(Act::Report {
+                    host: host.clone(),
+                    service,
+                    report: Report::Secrets(held),
+                });
             }
         }
     }
@@ -56,7 +60,9 @@ fn failed_change_rolls_all_back_without_quarantine() {
     assert_eq!(fixture.ask(WEB, set("B", &[WORKER], false)), "h1 a, h2 a, h3 a, h1 a, h2 a");
     assert_eq!((fixture.names(), fixture.version_on(3)), ("A".into(), before));
     assert_eq!([fixture.phase(WEB), fixture.phase(WORKER)], ["rolled back"; 2]);
-    assert!(fixture.service(WORKER).quarantine.is_empty() && fixture.service(WEB).secrets.versions.len() == 1);
+    assert!(
+        fixture.service(WORKER).quarantine.is_empty() && fixture.service(WEB).secrets.versions.len() == 1
+    );
 }
 
 #[test]
@@ -125,7 +131,10 @@ fn running_push_keeps_its_staged_changes() {
     fixture.hanging_action = "h2 b";
     fixture.ask(WEB, push(plain_release("b")));
     let discard = Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
-    assert!(matches!(fixture.expect_refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
+    assert!(matches!(
+        fixture.expect_refusal(WEB, discard),
+        Refusal::Rejected(Rejection::SecretsDuringRollout { .. })
+    ));
 }
 
 #[test]
@@ -177,8 +186,11 @@ fn superseding_push_inherits_only_proven_values() {
 
 #[test]
 fn rollback_applies_staged_secrets_on_request() {
-    let request =
-        Request::Revert(Revert { with_staged_secrets: true, from: Some(plain_release("b").id), ..Revert::default() });
+    let request = Request::Revert(Revert {
+        with_staged_secrets: true,
+        from: Some(plain_release("b").id),
+        ..Revert::default()
+    });
     let roll_back = |fixture: &mut Fixture| {
         let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
         fixture.harness.apply(Act::Ask { service: name(WEB), by, request: request.clone() })
@@ -221,6 +233,8 @@ fn secrets_rollback_cannot_skip_a_quarantined_release() {
     let reply = fixture.harness.apply(Act::Ask { service: name(WEB), by, request });
     assert_eq!(
         reply,
-        Reply::Refused(Rejection::SkipsQuarantined { service: name(WEB), release: plain_release("b").id }.into())
+        Reply::Refused(
+            Rejection::SkipsQuarantined { service: name(WEB), release: plain_release("b").id }.into()
+        )
     );
 }

@@ -110,7 +110,8 @@ fn comparison_that_was_never_read_holds_completion() {
 
 #[test]
 fn second_canary_does_not_count_as_a_comparison() {
-    let mut fixture = Fixture::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
+    let mut fixture =
+        Fixture::new(2, |it| it.alarms = vec![alarm("$changed > $unchanged", AlarmAction::Halt)]);
     let rollout = fixture.push("b");
     fixture.wait(14);
     assert_eq!(fixture.ask_as_operator(Request::Exclude { host: "h1".parse().unwrap() }), Reply::Done);

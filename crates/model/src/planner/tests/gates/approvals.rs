@@ -8,7 +8,8 @@ fn gated(hosts: u32, at: GatePoint) -> Fixture {
 
 #[test]
 fn approvers_must_be_distinct_authenticated_non_pushers() {
-    let mut fixture = Fixture::new(2, |it| it.gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }]);
+    let mut fixture =
+        Fixture::new(2, |it| it.gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }]);
     let rollout = fixture.push("b");
     assert_refused(&fixture.approve("ann", rollout), "another deployer");
     assert_refused(
@@ -51,7 +52,8 @@ fn superseding_push_inherits_no_approval() {
 
 #[test]
 fn late_approval_does_not_count_for_the_next_gate() {
-    let mut fixture = Fixture::new(3, |it| it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)]);
+    let mut fixture =
+        Fixture::new(3, |it| it.gates = vec![approval(GatePoint::Start), approval(GatePoint::Wave)]);
     let rollout = fixture.push("b");
     fixture.approve("bob", rollout);
     fixture.wait(5);

@@ -2,10 +2,10 @@
 
 mod alarms;
 mod approvals;
-mod rechecks;
-mod windows_and_freezes;
 mod policies;
+mod rechecks;
 mod rollbacks;
+mod windows_and_freezes;
 
 use std::time::Duration;
 
@@ -52,7 +52,10 @@ fn push(name: &str, policy: Option<Policy>) -> Request {
 
 #[track_caller]
 fn assert_refused(reply: &Reply, expected_text: &str) {
-    assert!(matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(expected_text)), "{reply:?}");
+    assert!(
+        matches!(reply, Reply::Refused(refusal) if refusal.to_string().contains(expected_text)),
+        "{reply:?}"
+    );
 }
 
 struct Fixture {

@@ -13,7 +13,8 @@ fn waves(fixture: &mut Fixture) -> Vec<u32> {
 
 #[test]
 fn percentages_follow_the_size_of_the_fleet() {
-    let mut fixture = Fixture::new(7, |it| (it.max_unavailable_percent, it.wave_percent) = (Some(25), Some(30)));
+    let mut fixture =
+        Fixture::new(7, |it| (it.max_unavailable_percent, it.wave_percent) = (Some(25), Some(30)));
     assert_eq!(waves(&mut fixture), [0, 1, 1, 1, 2, 2, 2]);
     fixture.join("h8");
     assert_eq!(fixture.harness.fleet.max_unavailable(&web()), 1);

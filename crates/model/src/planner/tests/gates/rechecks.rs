@@ -111,7 +111,8 @@ fn invalidated_approval_revokes_an_unstarted_grant() {
             Step::Grant { rollout, host: host.clone() },
         ];
         fixture.harness.apply(Act::Plan { service: web(), planned_at: fixture.service().changed, steps });
-        let has_grant = |fixture: &Fixture| fixture.harness.fleet.hosts[&host].services[&web()].change.is_some();
+        let has_grant =
+            |fixture: &Fixture| fixture.harness.fleet.hosts[&host].services[&web()].change.is_some();
         assert!(has_grant(&fixture));
         fixture.ask_as_operator(request);
         assert!(!has_grant(&fixture));

@@ -35,7 +35,9 @@ fn freeze_blocks_returning_to_a_rolled_back_release() {
             for delay in [0, 60] {
                 let mut fixture = with_completed("b");
                 freeze(&mut fixture);
-                let Reply::Accepted(rollback) = fixture.ask_as_operator(back.clone()) else { panic!("not accepted") };
+                let Reply::Accepted(rollback) = fixture.ask_as_operator(back.clone()) else {
+                    panic!("not accepted")
+                };
                 fixture.wait(delay);
                 fixture.ask(legacy_reason("b"), forward.clone());
                 assert_eq!(fixture.wait(100), "aa");
@@ -75,7 +77,9 @@ fn repeated_rollbacks_only_go_further_back() {
 fn running_rollback_is_neither_displaced_nor_aborted() {
     for request in [revert(None, Some("a")), push("a", None)] {
         let mut fixture = with_completed("b c");
-        let Reply::Accepted(rollout) = fixture.ask(legacy_reason("a"), request) else { panic!("not accepted") };
+        let Reply::Accepted(rollout) = fixture.ask(legacy_reason("a"), request) else {
+            panic!("not accepted")
+        };
         fixture.wait(8);
         assert!(!fixture.service().active().unwrap().has_canary());
         assert!(fixture.harness.holds.iter().all(|(hold, _)| !hold.abortable));
@@ -142,7 +146,9 @@ fn unstageable_rollback_still_reverts_the_canary() {
     });
     fixture.push("c");
     assert_eq!(fixture.wait(40), "cb");
-    let Reply::Accepted(rollout) = fixture.ask_as_operator(revert(None, Some("a"))) else { panic!("not accepted") };
+    let Reply::Accepted(rollout) = fixture.ask_as_operator(revert(None, Some("a"))) else {
+        panic!("not accepted")
+    };
     let steps = vec![Step::Halt { rollout, why: Halt::NotStaged { hosts: Vec::new() } }];
     fixture.harness.apply(Act::Plan { service: web(), planned_at: fixture.service().changed, steps });
     assert_eq!((fixture.wait(40).as_str(), fixture.phase(rollout)), ("bb", "failed"));
@@ -202,7 +208,12 @@ fn rollback_from_before_the_upgrade_stays_rolled_back() {
     let mut fixture = with_completed("b c");
     fixture.harness.fleet.level = LEVEL_3;
     let set_host_levels = |fixture: &mut Fixture, level| {
-        fixture.harness.fleet.hosts.values_mut().for_each(|host| std::sync::Arc::make_mut(host).level = level);
+        fixture
+            .harness
+            .fleet
+            .hosts
+            .values_mut()
+            .for_each(|host| std::sync::Arc::make_mut(host).level = level);
     };
     set_host_levels(&mut fixture, LEVEL_3);
     assert_refused(&fixture.ask_as_operator(revert(None, None)), "fleet level 4");

@@ -115,7 +115,10 @@ fn freeze_override_applies_to_one_rollout() {
     assert_eq!(fixture.wait(60), "bba");
     assert_eq!(fixture.holds(), [("frozen", true)]);
     fixture.assert_step_refused(Step::Grant { rollout, host: "h3".parse().unwrap() });
-    assert_refused(&fixture.ask_as_operator(Request::OpenGate { rollout, gate: "frieze".into() }), "it has freeze");
+    assert_refused(
+        &fixture.ask_as_operator(Request::OpenGate { rollout, gate: "frieze".into() }),
+        "it has freeze",
+    );
     fixture.ask_as_operator(Request::OpenGate { rollout, gate: FREEZE.into() });
     assert_eq!(fixture.wait(60), "bbb");
     fixture.ask_as_operator(Request::Restart);

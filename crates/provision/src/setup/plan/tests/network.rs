@@ -102,7 +102,8 @@ fn public_service_port_warns() {
 
 #[test]
 fn a_rule_that_denies_a_port_is_never_overridden() {
-    let plan = &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
+    let plan =
+        &with_ufw(Fleet::default().with_new_hosts(2), "7100/tcp DENY IN Anywhere").plan(WEB).unwrap()[0];
     assert!(plan.openings.is_empty());
     assert_eq!(plan.forbidden_ports, [7100].into());
 }

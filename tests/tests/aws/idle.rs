@@ -28,7 +28,8 @@ async fn followers_poll_health_only_without_a_leader() -> Result<()> {
     let mut others = calls.iter().filter(|(host, _)| **host != leader);
     assert!(others.all(|(_, calls)| *calls <= 1), "{leader} leads: {calls:?}");
 
-    let alone = fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("missing follower")?;
+    let alone =
+        fixture.fleet.agents.iter().position(|agent| agent.host != leader).context("missing follower")?;
     for number in (0..3).filter(|number| *number != alone) {
         fixture.fleet.kill(number)?;
     }

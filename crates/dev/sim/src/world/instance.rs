@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Keeper, Target, World};
-use crate::{HostNo, ServiceNo};
+use crate::{HostIndex, ServiceIndex};
 
 /// The most instances of a service on one host: three on side A, and one on side B.
 pub(crate) const MAX_INSTANCES: usize = 4;
@@ -16,19 +16,19 @@ pub(crate) const MAX_INSTANCES: usize = 4;
 /// Identifies one instance of a service on a host, whether or not its process is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Instance {
-    pub(crate) host: HostNo,
-    pub(crate) service: ServiceNo,
+    pub(crate) host: HostIndex,
+    pub(crate) service: ServiceIndex,
     pub(crate) side: Side,
     pub(crate) index: u32,
 }
 
 impl Instance {
     /// The first instance of side A, which also runs migrations.
-    pub(crate) fn first(host: HostNo, service: ServiceNo) -> Self {
+    pub(crate) fn first(host: HostIndex, service: ServiceIndex) -> Self {
         Self { host, service, side: Side::A, index: 0 }
     }
 
-    pub(crate) fn both(host: HostNo, service: ServiceNo) -> [Self; 2] {
+    pub(crate) fn both(host: HostIndex, service: ServiceIndex) -> [Self; 2] {
         [Side::A, Side::B].map(|side| Self { host, service, side, index: 0 })
     }
 
@@ -70,18 +70,19 @@ impl World {
     }
 
     /// The first instance of the ledger's front side.
-    pub(crate) fn front(&self, host: HostNo, service: ServiceNo) -> Instance {
+    pub(crate) fn front(&self, host: HostIndex, service: ServiceIndex) -> Instance {
         Instance { host, service, side: self.hosts[host].disks[service].ledger.front(), index: 0 }
     }
 
     /// All instances on the same side as `instance`.
     pub(crate) fn instances(&self, instance: Instance) -> impl Iterator<Item = Instance> + use<> {
-        let count = if instance.side == Side::A { self.scenario.service(instance.service).instances } else { 1 };
+        let count =
+            if instance.side == Side::A { self.scenario.service(instance.service).instances } else { 1 };
         (0..count).map(move |index| Instance { index, ..instance })
     }
 
     /// Picks the target of a fault: any instance, or either side while both are in use.
-    pub(super) fn pick_instance(&mut self, host: HostNo, service: ServiceNo) -> Instance {
+    pub(super) fn pick_instance(&mut self, host: HostIndex, service: ServiceIndex) -> Instance {
         let front = self.front(host, service);
         let instances: Vec<_> = self.instances(front).collect();
         if instances.len() > 1 {
@@ -91,13 +92,13 @@ impl World {
     }
 
     /// All instances on a host.
-    pub(super) fn host_instances(&self, host: HostNo) -> impl Iterator<Item = Instance> + use<> {
+    pub(super) fn host_instances(&self, host: HostIndex) -> impl Iterator<Item = Instance> + use<> {
         let sides = (0..self.services.len()).flat_map(|service| Instance::both(host, service));
         sides.flat_map(|side| self.instances(side)).collect::<Vec<_>>().into_iter()
     }
 
     /// Every process of a service, on any host.
-    pub(crate) fn processes(&self, service: ServiceNo) -> impl Iterator<Item = (Instance, &ReleaseId)> {
+    pub(crate) fn processes(&self, service: ServiceIndex) -> impl Iterator<Item = (Instance, &ReleaseId)> {
         let sides = (0..self.hosts.len()).flat_map(move |host| Instance::both(host, service));
         sides
             .flat_map(|side| self.instances(side))
