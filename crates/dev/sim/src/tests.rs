@@ -88,6 +88,11 @@ fn the_start_is_passed_alone_after_an_empty_first_wave() {
 }
 
 #[test]
+fn a_job_does_not_hide_a_lasting_hold() {
+    assert_passes("--cron --fast --replay 5755");
+}
+
+#[test]
 fn stop_requeues_a_stuck_host() {
     assert_passes("--advice --replay 610029957");
 }

@@ -34,6 +34,7 @@ pub(crate) enum Exception {
     BrokenMigrationLock,
     ClockBehind,
     ClocksAhead,
+    LostStart,
     NoJobHost,
     UnfitJobRelease,
 }
@@ -70,6 +71,7 @@ words! {
     Exception::BrokenMigrationLock => "P24: broken migration lock",
     Exception::ClockBehind => "P24: a clock was behind",
     Exception::ClocksAhead => "P24: most clocks were ahead",
+    Exception::LostStart => "P24: recovery with a wrong clock",
     Exception::NoJobHost => "P24: no host for a job",
     Exception::UnfitJobRelease => "P24: unfit or quarantined release",
 }

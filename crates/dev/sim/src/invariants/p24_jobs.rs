@@ -43,6 +43,12 @@ fn tasks(world: &World, service: ServiceNo) -> impl Iterator<Item = (Task, Fence
     runs.filter(|run| run.end.is_none()).map(|run| (run.task, run.fence))
 }
 
+/// A recovery has lost the run's start, and a wrong clock puts its due time after the recovery.
+fn may_repeat(world: &World, run: &JobRun, due: WallTime) -> bool {
+    let recovered = world.jobs.lost_starts.get(&run.fence);
+    world.excuses(Exception::LostStart, recovered.is_some_and(|at| due.0 + world.jobs.max_lag > at.0))
+}
+
 impl Jobs {
     fn is_broken(&self, world: &World, exception: Exception, fence: Fence) -> bool {
         world.excuses(exception, self.broken.contains(&fence))
@@ -111,7 +117,10 @@ impl Jobs {
             return violation(run, "starts on a host that has opted out");
         }
         for other in world.jobs.processes.iter().filter(|other| other.run.job == run.job) {
-            if matches!(run.trigger, JobTrigger::Due(_)) && other.run.trigger == run.trigger {
+            if let JobTrigger::Due(due) = run.trigger
+                && other.run.trigger == run.trigger
+                && !may_repeat(world, &other.run, due)
+            {
                 return violation(run, "starts twice");
             }
             let fences = [other.run.fence, run.fence];

@@ -217,11 +217,19 @@ impl<'a> View<'a> {
         self.check_contracted(target)?;
         for named in companions.iter().filter_map(|it| self.named(&it.service)) {
             self.check_hosts(named, |here, _| here.availability == Availability::Unknown)?;
-            self.check_jobs_ended(named)?;
         }
-        if !self.service.will_migrate(target) {
-            return Ok(());
+        if self.service.will_migrate(target) {
+            self.check_downtime_migration(target, &companions)?;
         }
+        // Jobs come last: they end by themselves, and would hide an obstacle that needs an operator.
+        companions
+            .iter()
+            .filter_map(|it| self.named(&it.service))
+            .try_for_each(|named| self.check_jobs_ended(named))
+    }
+
+    /// Whether the migration could start once the hosts of `companions` have stopped.
+    fn check_downtime_migration(&self, target: &Release, companions: &[&Rollout]) -> Result<(), Obstacle> {
         if let Some((name, _)) = self.sharing().find(|(_, service)| service.migration_lock.is_some()) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }

@@ -8,6 +8,7 @@ use std::{
 };
 
 use model::{
+    Fence,
     definition::Schedule,
     fleet::{
         Act, Fleet, JobReport, JobStep, Lock, Operator, Predecessor, RebuildParams, Reply, Report, Request,
@@ -61,6 +62,8 @@ pub(crate) struct Jobs {
     pub(crate) was_majority_ahead: bool,
     /// The state before the entries on jobs at the end of the log.
     replica: Arc<Fleet>,
+    /// The runs whose start the recovered log lacks, with the true time of the recovery.
+    pub(crate) lost_starts: BTreeMap<Fence, WallTime>,
     /// Earlier letters were sent to the cluster before the recovery.
     pub(super) first_letter: usize,
     pub(super) coverage: Coverage,
@@ -122,6 +125,11 @@ impl World {
             return;
         }
         let mut fleet = Fleet::clone(&self.jobs.replica);
+        for (_, command) in (1..).zip(&self.committed).filter(|(revision, _)| *revision > fleet.revision.0) {
+            if let Act::Report { report: Report::Job(JobReport::Start { fence, .. }), .. } = &command.act {
+                self.jobs.lost_starts.insert(*fence, self.true_wall());
+            }
+        }
         let from = Predecessor {
             cluster: "old".parse().expect("a valid name"),
             last: fleet.revision,
