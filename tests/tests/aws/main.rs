@@ -278,7 +278,7 @@ async fn external_deregistration_is_reported_not_undone() -> Result<()> {
         .await?;
     let reported = status.services[0].hosts.iter().find(|it| it.host == host).context("missing host")?;
     assert!(format!("{reported:?}").contains("the balancer says"), "{reported:#?}");
-    let health_calls = async || Some(at_rest::health_calls(&cloud).await.ok()?.into_values().sum::<u64>());
+    let health_calls = async || Some(idle::health_calls(&cloud).await.ok()?.into_values().sum::<u64>());
     let before = health_calls().await;
     poll_until("the balancer to be asked once more", async || (before < health_calls().await).then_some(()))
         .await?;
