@@ -68,7 +68,7 @@ pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
 /// The flow-control window of a client's connection. Each stream's own window, at most 2 MiB, limits the memory.
 ///
 /// It is large, so that an unread stream neither blocks the others nor breaks the connection. The `h2` crate charges
-/// each unread frame the bytes that it lacks to 256, and disconnects when the sum exceeds half of this window. So
+/// each unread frame 256 bytes minus its length, and disconnects when the sum exceeds half of this window. So
 /// this must be 512 times a stream's window.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// An HTTP/2 ping timeout that never expires in practice. It cannot be turned off while pings are on.

@@ -139,7 +139,7 @@ async fn a_shown_policy_can_be_set_again() {
 async fn gate_features_require_fleet_level_3() {
     let agent = agent(StatusResponse { fleet_level: 2, ..status(&[]) }, Outcome::Completed).await;
     let assert_refused = async |input: &str| {
-        assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}")
+        assert!(assert_exit(&agent, input, 5).await.err.contains("fleet level 3"), "{input}");
     };
     let file = tempfile::NamedTempFile::new().unwrap();
     for policy in

@@ -103,7 +103,7 @@ async fn denied_balancer_call_holds_staging() -> Result<()> {
     let (cloud, mut fixture, first) = serving().await?;
     let before = fixture.pids().await?;
     let denied = &fixture.fleet.agents[1].host;
-    let fault = Fault::is_action("elasticloadbalancing:DescribeTargetGroups", FaultKind::Denied).by(denied);
+    let fault = Fault::of("elasticloadbalancing:DescribeTargetGroups", FaultKind::Denied).by(denied);
     cloud.control.add_fault(&fault).await?;
     let source = fixture.release(&Recipe::good("release-2"))?;
     let push = fixture.push(&source, policy()).await?;
@@ -126,13 +126,13 @@ async fn rollout_survives_api_faults() -> Result<()> {
     cloud.reset_counters().await?;
     let load = load(&cloud);
     let faults = [
-        Fault::is_action("elasticloadbalancing:*", FaultKind::Throttle).calls(6),
-        Fault::is_action("elasticloadbalancing:DeregisterTargets", FaultKind::LoseAnswer).calls(1),
-        Fault::is_action("elasticloadbalancing:RegisterTargets", FaultKind::LoseAnswer).calls(1),
-        Fault::is_action("elasticloadbalancing:DescribeTargetHealth", FaultKind::Html).calls(4),
-        Fault::is_action("elasticloadbalancing:DescribeTargetHealth", FaultKind::CutAnswer).calls(4),
-        Fault::is_action("elasticloadbalancing:RegisterTargets", FaultKind::Expired).calls(1),
-        Fault::is_action("ec2:*", FaultKind::Throttle).calls(4),
+        Fault::of("elasticloadbalancing:*", FaultKind::Throttle).calls(6),
+        Fault::of("elasticloadbalancing:DeregisterTargets", FaultKind::LoseAnswer).calls(1),
+        Fault::of("elasticloadbalancing:RegisterTargets", FaultKind::LoseAnswer).calls(1),
+        Fault::of("elasticloadbalancing:DescribeTargetHealth", FaultKind::Html).calls(4),
+        Fault::of("elasticloadbalancing:DescribeTargetHealth", FaultKind::CutAnswer).calls(4),
+        Fault::of("elasticloadbalancing:RegisterTargets", FaultKind::Expired).calls(1),
+        Fault::of("ec2:*", FaultKind::Throttle).calls(4),
     ];
     for fault in &faults {
         cloud.control.add_fault(fault).await?;
@@ -177,7 +177,7 @@ async fn stale_target_health_fails_no_request() -> Result<()> {
     let (cloud, fixture, _) = serving().await?;
     cloud.reset_counters().await?;
     let load = load(&cloud);
-    let stale = Fault::is_action("elasticloadbalancing:DescribeTargetHealth", FaultKind::Stale { ms: 1500 });
+    let stale = Fault::of("elasticloadbalancing:DescribeTargetHealth", FaultKind::Stale { ms: 1500 });
     cloud.control.add_fault(&stale).await?;
     fixture.serve(&Recipe::good("release-2")).await?;
     let totals = load.stop().await;
@@ -332,7 +332,7 @@ async fn check_prints_the_instance_identity() -> Result<()> {
     assert!(ended.code == 0 && ends_ok(&ended.output), "a warning should not fail the command: {ended:?}");
     let warning = "warning: Auto Scaling group web has no termination hook";
     assert!(ended.output.contains(warning), "{ended:?}");
-    cloud.control.add_fault(&Fault::is_action("imds:*", FaultKind::Denied)).await?;
+    cloud.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await?;
     let ended = daemon.check().await?;
     assert_eq!(ended.code, 1, "{ended:?}");
     assert!(ended.output.contains("modify-instance-metadata-options --http-endpoint enabled"), "{ended:?}");
@@ -384,7 +384,7 @@ async fn s3_channel_deploys_and_reports_read_errors() -> Result<()> {
         let channel = status.services.first().and_then(|web| web.channel.clone());
         channel.and_then(|channel| channel.trouble).unwrap_or_default()
     };
-    cloud.control.add_fault(&Fault::is_action("s3:GetObject", FaultKind::Denied)).await?;
+    cloud.control.add_fault(&Fault::of("s3:GetObject", FaultKind::Denied)).await?;
     let text = "this host's role may not s3:GetObject: allow it";
     let denied = |status: &v1::StatusResponse| trouble(status).contains(text);
     fixture.fleet.wait_for("the status names the permission", WAIT_TIMEOUT, denied).await?;

@@ -85,8 +85,8 @@ async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
     let (fixture, fronts, receiver) = serving(1, 1, SITE_FILE, CHECKS_OF_0_4, "15s").await?;
     drop(fronts);
     let cause = format!("Caddy on h1 {SILENT} to web on h1");
-    receiver.gets(&cause).await?;
-    let down = receiver.gets("web is down").await?.text;
+    receiver.wait_for_message(&cause).await?;
+    let down = receiver.wait_for_message("web is down").await?.text;
     let status = wait_for_output(&fixture, "status", "DOWN").await?;
     eprintln!("{status}");
     for text in [down, status] {
@@ -95,7 +95,7 @@ async fn dead_sole_front_is_reported_instead_of_the_service() -> Result<()> {
     }
     let _front = start_front(&fixture, 0).await?;
     wait_for_recovery(&fixture).await?;
-    receiver.gets("web is up again").await?;
+    receiver.wait_for_message("web is up again").await?;
     assert_eq!(alarms(&receiver), 1);
     Ok(())
 }
@@ -118,7 +118,7 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
     let status =
         wait_for_output(&fixture, "status", &format!("Caddy on h2 {SILENT} to web on h1, h2, h3")).await?;
     ensure!(status.contains(START_CADDY) && !status.contains("Caddy on h1"), "{status}");
-    ensure!(receiver.gets("Caddy on h2").await?.text.contains(START_CADDY));
+    ensure!(receiver.wait_for_message("Caddy on h2").await?.text.contains(START_CADDY));
     restart_agents(&mut fixture).await?;
     settle().await?;
     let spare = start_front(&fixture, 1).await?;
@@ -128,7 +128,7 @@ async fn dead_spare_is_reported_once_per_outage() -> Result<()> {
 
     drop(spare);
     fixture.fleet.kill(1)?;
-    receiver.gets("start h2, which is unreachable").await?;
+    receiver.wait_for_message("start h2, which is unreachable").await?;
     assert_eq!(alarms(&receiver), 2);
     traffic.assert_no_failures(1).await
 }
@@ -138,7 +138,9 @@ async fn own_balancer_is_reported_by_address() -> Result<()> {
     let (fixture, fronts, receiver) = serving(1, 1, "50-own.toml", FAST_CHECKS, "1s").await?;
     let cause = format!("the balancer at {} {SILENT}", fronts[0].address.ip());
     drop(fronts);
-    for text in [receiver.gets(&cause).await?.text, wait_for_output(&fixture, "status", &cause).await?] {
+    for text in
+        [receiver.wait_for_message(&cause).await?.text, wait_for_output(&fixture, "status", &cause).await?]
+    {
         ensure!(text.contains("balancer.from") && !text.to_lowercase().contains("caddy"), "{text}");
     }
     Ok(())

@@ -29,7 +29,7 @@ pub struct PushOptions {
 }
 
 impl PushOptions {
-    /// Whether the release is meant for this service. An image without a manifest fits any, so only the push can tell.
+    /// Whether the release is meant for this service. An image without a manifest matches all services of its push.
     pub(super) fn includes(&self, release: &Release, service: &ServiceName) -> bool {
         self.services.contains(service) || release.services().any(|it| it.name == *service)
     }

@@ -26,7 +26,7 @@ pub struct DueTimes {
     pub next: Option<WallTime>,
 }
 
-/// Reads a schedule at a moment. Cron's syntax and the time zones are outside the model.
+/// Evaluates a schedule at a given time. Cron's syntax and the time zones are outside the model.
 pub type Calendar<'a> = &'a dyn Fn(&Schedule, WallTime) -> Result<DueTimes, String>;
 
 /// The inputs for planning jobs.

@@ -26,9 +26,9 @@ async fn https_needs_a_trusted_root_and_the_right_name() {
         fixture.verifier = Verifier::new(vec![env::var("ISSUER").unwrap()]);
         let verdict = fixture.verify(&env::var("TOKEN").unwrap(), NOW).await;
         return if expected.is_empty() {
-            drop(verdict.unwrap())
+            drop(verdict.unwrap());
         } else {
-            assert_rejected(verdict, &expected)
+            assert_rejected(verdict, &expected);
         };
     }
     let [good, other] =

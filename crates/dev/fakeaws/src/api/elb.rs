@@ -89,7 +89,7 @@ fn target_health(cloud: &Cloud, params: &Params, now: Now) -> Result<Reply, ApiE
     };
     Ok(Reply::query(NAMESPACE, "DescribeTargetHealth", |xml| {
         xml.list("TargetHealthDescriptions", "member", &described, |xml, described| {
-            views::health(xml, group, described)
+            views::health(xml, group, described);
         });
     }))
 }

@@ -64,9 +64,9 @@ fn describe_input(node: &Node, input: Input, names: &mut Names) -> String {
     match input {
         Input::Deliver(_) => String::new(),
         Input::Timeout => "times out".into(),
-        Input::Listed { shown, dead: 0 } => format!("is given the list {}", text(shown)),
+        Input::Listed { shown, dead: 0 } => format!("discovers {}", text(shown)),
         Input::Listed { shown, dead } => {
-            format!("is given the list {}, of whom {} is terminated", text(shown & !dead), text(dead))
+            format!("discovers {} (terminated: {})", text(shown & !dead), text(dead))
         }
         Input::Started => match &node.running {
             Some(roster) => format!("STARTS THE GROUP of {}", names.roster(roster)),

@@ -119,8 +119,8 @@ fn service(rng: &mut Rng, number: ServiceIndex, hosts: usize) -> Service {
     service.releases.clear();
     service.policies.truncate(1);
     let policy = &mut service.policies[0];
-    policy.soak = policy.soak / 4;
-    policy.wave_soak = policy.wave_soak / 4;
+    policy.soak /= 4;
+    policy.wave_soak /= 4;
     policy.migrate = MigratePer::Fleet;
     policy.downtime = rng.one_in(6);
     policy.schema_of = NAMES[0].parse().ok().filter(|_| number > 0);

@@ -46,7 +46,7 @@ impl World {
             self.schedule(after, move |world| world.act_on_gates(action));
         }
         self.schedule(NOISY_FOR, |world| {
-            world.gates.iter_mut().for_each(|gates| gates.sources.faults_ended = true)
+            world.gates.iter_mut().for_each(|gates| gates.sources.faults_ended = true);
         });
     }
 

@@ -103,7 +103,7 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(number: ServiceIndex, service: &Service) -> Self {
         let setup = Setup {
-            has_balancer: number == 0,
+            headful: number == 0,
             probe: true,
             notifies_ready: false,
             instances: 1,

@@ -114,7 +114,7 @@ impl World {
             Item::Join => self.add_host(),
             Item::Remove { host } => self.terminate_host(host, true, Some(1000)),
             Item::Terminated { host, reported_after } => {
-                self.terminate_host(host, false, Some(reported_after.ms()))
+                self.terminate_host(host, false, Some(reported_after.ms()));
             }
             Item::Rebuilt { host, removed, .. } if self.may_lose(host) => {
                 self.cut_power(host);
@@ -126,7 +126,7 @@ impl World {
                 self.schedule(down.ms(), SimEvent::Start { host });
             }
             Item::AgentDiesAt { host, effects, down } => {
-                self.hosts[host].planned_crash = Some((effects, down.ms()))
+                self.hosts[host].planned_crash = Some((effects, down.ms()));
             }
             Item::KeeperDies { service, host } => {
                 let instance = self.pick_instance(host, service);

@@ -17,7 +17,7 @@ impl World {
     pub(crate) fn setup(&self, host: HostIndex, service: ServiceIndex) -> Setup {
         let spec = self.scenario.service(service);
         Setup {
-            has_balancer: spec.has_balancer,
+            headful: spec.has_balancer,
             probe: spec.probe,
             notifies_ready: false,
             instances: spec.instances,

@@ -183,7 +183,7 @@ fn every_wait_ends_despite_constant_freezes() {
                 assert!(round < 60, "{phase:?}: the wait did not end: {:?}", world.host.sighting(world.now));
                 world.freeze(secs(10), secs(5));
                 world.run(secs(1));
-                if restarts && round % 3 == 0 {
+                if restarts && round.is_multiple_of(3) {
                     world.crash();
                     world.run(Duration::from_millis(100));
                 }

@@ -50,7 +50,7 @@ async fn escaping_paths_and_special_files_are_rejected() {
     ];
     for (entries, expected) in cases {
         let archive = archive_with(|tar| {
-            entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b""))
+            entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b""));
         });
         let error = fixture.resolve_error(&fixture.origin.put(archive)).await;
         assert!(error.contains(expected), "{error}, expected {expected}");
