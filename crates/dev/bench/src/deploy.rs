@@ -51,14 +51,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let ideal = (APPLICATION.start + model::policy::DEFAULTS.soak).as_secs_f64();
     let mut table = Table::new("Medians", ["hosts", "tool", "update", "update / ideal", "rollback"]);
     for hosts in [3, 10].into_iter().take(run.size(1, 2)) {
-        let (ours, requests) = with_agents(run, hosts, rounds).await?;
+        let ours = with_agents(run, hosts, rounds).await?;
         let script = with_script(run, hosts, rounds).await?;
         let ratio = median(ours.updates.iter().copied()) / ideal;
         let what = format!("update of {hosts} hosts: wall time / ideal time");
         section.figures.push(Figure::new(what, format!("{ratio:.2}"), rounds).number(ratio, "ratio"));
-        section
-            .notes
-            .push(format!("With Deployinator on {hosts} hosts, none of {requests} requests failed."));
         for (tool, times) in [("Deployinator", ours), ("script: no canary, no soak", script)] {
             let update = median(times.updates);
             let rollback = median(times.rollbacks);
@@ -72,10 +69,11 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         }
     }
     section.tables.push(table);
+    section.notes.push("With Deployinator, no request failed.".into());
     Ok(section)
 }
 
-async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u64)> {
+async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {
     // `unprobed` leaves out the demo's probe and balancer.
     let service = format!(
         "probe = {{ kind = 'http', path = '/healthz' }}
@@ -113,7 +111,8 @@ async fn with_agents(run: &Run, hosts: usize, rounds: usize) -> Result<(Times, u
     }
     let totals = load.stop().await;
     ensure!(totals.failed == 0, "{} requests failed: {:?}", totals.failed, totals.reasons);
-    Ok((times, totals.requests))
+    ensure!(totals.requests > 0, "no request was sent");
+    Ok(times)
 }
 
 async fn with_script(run: &Run, hosts: usize, rounds: usize) -> Result<Times> {

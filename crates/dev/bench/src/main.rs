@@ -62,7 +62,7 @@ struct Arguments {
     /// Write the result as JSON to this file as well.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the result into docs/benchmarks.md, relative to the working directory.
+    /// Write the result into docs/benchmarks.md, relative to the working directory. Needs a clean commit.
     #[arg(long)]
     write: bool,
     /// Parent of the state directories. Choose one on the disk to measure.
@@ -230,6 +230,13 @@ async fn bench(arguments: Arguments) -> Result<()> {
         std::env::args().skip(1).fold("cargo xtask bench".to_owned(), |line, word| format!("{line} {word}"));
     let machine = Machine::detect(&arguments.dir);
     let mut report = Report { command, version: report::version(), machine, sections: Vec::new() };
+    if arguments.write {
+        ensure!(!arguments.quick, "the results of --quick cannot be written to {PAGE}");
+        ensure!(
+            !report.version.contains("-dirty"),
+            "--write needs a clean commit, so that the figures can be reproduced: commit your changes first"
+        );
+    }
     let is_selected = |part: &Part| arguments.only.is_empty() || arguments.only.contains(part);
     let mut failed = Vec::new();
     for part in Part::ALL.into_iter().filter(is_selected) {
@@ -261,11 +268,10 @@ async fn bench(arguments: Arguments) -> Result<()> {
         let text = serde_json::to_vec_pretty(&report).context("serialize the report")?;
         std::fs::write(path, text).with_context(|| format!("write {}", path.display()))?;
     }
-    ensure!(failed.is_empty(), "not measured: {}", failed.join(", "));
     if arguments.write {
-        ensure!(!arguments.quick, "the results of --quick cannot be written to {PAGE}");
         report.write(std::path::Path::new(PAGE))?;
         eprintln!("written to {PAGE}");
     }
+    ensure!(failed.is_empty(), "not measured: {}", failed.join(", "));
     Ok(())
 }
